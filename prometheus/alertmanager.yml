@@ -1,5 +1,6 @@
-# Example Alertmanager configuration. It groups alerts by cluster and inhibits those caused by a more severe alert.
-# Add notification settings to the receivers. Keep passwords in separate files (`auth_password_file`).
+# Alertmanager configuration. It groups alerts by cluster and inhibits those caused by a more severe alert.
+# deploy.yml adds a route to prometheus_alert_webhook. For other notifications, add settings to the receiver on-call in a
+# copy of this file. Keep passwords in separate files (`auth_password_file`).
 
 route:
   receiver: screen
@@ -9,7 +10,7 @@ route:
   repeat_interval: 4h
   routes:
     - receiver: on-call
-      matchers: ['severity="critical"']
+      matchers: ['severity=~"warning|critical"']
 
 receivers:
   - name: screen # Sends no notification. Alertmanager and the dashboards still show the alert.

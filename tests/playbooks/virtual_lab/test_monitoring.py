@@ -3,7 +3,9 @@
 import base64
 import json
 import re
+import shlex
 import ssl
+import subprocess
 import time
 import urllib.error
 import urllib.request
@@ -12,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from paxos_twisted_lab.local.cluster import LocalCluster
+from prometheus.servers import wait_until
 from tests.playbooks.grafana_repository import serve_repository
 from tests.playbooks.virtual_lab.helpers import (
     ANSIBLE,
@@ -25,6 +28,7 @@ from tests.playbooks.virtual_lab.helpers import (
     run_failover_test,
     run_on_monitor,
 )
+from tests.playbooks.webhook import SECRET, Webhook, run_webhook
 
 pytestmark = [pytest.mark.stage("lab-monitoring"), pytest.mark.usefixtures("deployed_lab")]
 
@@ -80,13 +84,18 @@ def test_prometheus_settings_are_applied_without_printing_secrets(run: Run, tmp_
         "prometheus_runbook_url": "https://wiki.test/runbooks",
     }
     (tmp_path / "settings.json").write_text(json.dumps(settings))
-    run_on_monitor(run, "echo >> /etc/prometheus/certs/prometheus.key")
+    run_on_monitor(
+        run,
+        "cd /etc/prometheus; echo >> certs/prometheus.key; cd rules; head -n 1 paxos-alerts.yml > paxos-copy.yml;"
+        "sed s/paxos-alerts/dropped/ paxos-copy.yml > dropped.yml",
+    )
     output = run_roles(run, tmp_path, "prometheus", "-e", f"@{tmp_path / 'settings.json'}", "--diff", "-vvv")
     assert "not-for-the-log" not in output
     assert "PRIVATE KEY" not in output
     assert "runbook_url: https://wiki.test/runbooks#paxosnoleader" in output  # From the server's /api/v1/rules.
     modes = run_on_monitor(run, "grep -rl not-for-the-log /etc/prometheus | xargs stat -c %a")
     assert modes.split() == ["640", "640"]
+    run_on_monitor(run, "cd /etc/prometheus/rules; rm paxos-copy.yml; test ! -e dropped.yml")
 
 
 def test_existing_monitoring_services_are_left_unchanged(run: Run, tmp_path: Path) -> None:
@@ -154,5 +163,81 @@ def test_failover_scenarios_pass(run: Run, tmp_path: Path) -> None:
     assert not empty_panels("bankclient_|paxos_failover_|paxos_scenario_|node_cpu_|node_disk_", started)
 
 
+def read_page(url: str) -> str:
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=30) as response:
+        return response.read().decode()
+
+
+def wait_for_alert(webhook: Webhook, name: str, node: str) -> dict:
+    def find() -> list[dict]:
+        return [alert for alert in webhook.firing(name) if alert["labels"]["node"] == node]
+
+    wait_until(lambda: bool(find()), 240, f"the webhook receives {name} for node {node}")
+    return find()[0]
+
+
+def cause_incidents(run: Run, webhook: Webhook) -> list[dict]:
+    """Return the alerts about a stopped node, a partition and a missed backup.
+
+    The first two take turns, because together they would be a loss of the quorum. The backup falls due meanwhile.
+    """
+    run(*playbook("backup", "-e", "backup_schedule=minutely"))
+    webhook.accepted.clear()
+    run_on_monitor(run, "systemctl stop paxos-backup@virtual.timer")
+    run("./paxoslab", "ssh", "node3", "sudo systemctl stop paxosnode@virtual")
+    stopped = wait_for_alert(webhook, "PaxosNodeDown", "3")
+    run("./paxoslab", "ssh", "node3", "sudo systemctl start paxosnode@virtual")
+    drop = f"ip saddr {{ {NETWORK}.1, {NETWORK}.3 }} drop"
+    table = f"table ip partition {{ chain input {{ type filter hook input priority 0; {drop}; }}; }}"
+    run("./paxoslab", "ssh", "node2", f"sudo nft {shlex.quote(table)}")
+    try:
+        isolated = wait_for_alert(webhook, "PaxosNodeIsolated", "2")
+    finally:
+        run("./paxoslab", "ssh", "node2", "sudo nft delete table ip partition")
+    return [stopped, isolated, wait_for_alert(webhook, "PaxosBackupOld", "monitor")]
+
+
+def test_webhook_is_told_of_incidents_by_private_servers(run: Run) -> None:
+    with run_webhook(f"{NETWORK}.254") as webhook:
+        settings = "-e", json.dumps({"prometheus_alert_webhook": webhook.url, "prometheus_listen_address": "127.0.0.1"})
+        summary = run(*playbook("deploy", *settings, "--tags", "monitoring,verify", "--skip-tags", "grafana", "--diff"))
+        assert webhook.firing("PaxosTestAlert")
+        assert set(re.findall(r"\S+:909\d\b", run_on_monitor(run, "ss -lntu"))) == {"127.0.0.1:9090", "127.0.0.1:9093"}
+
+        webhook.statuses = [403]
+        refusal = " ".join(run(*playbook("test_alert", *settings), code=2).split())
+        assert re.search("The webhook did not accept the test alert: .*status code 403", refusal)
+        webhook.statuses = [200]
+        assert "The webhook accepted the test alert" in run(*playbook("test_alert", *settings))
+        journal = run_on_monitor(run, "journalctl --no-pager")
+        assert "status code 403" in journal
+        assert SECRET not in summary + refusal + journal
+        assert run_on_monitor(run, f"find /etc -type f -perm -o=r -exec grep -l {SECRET} {{}} + || true") == ""
+
+        alerts = webhook.firing("PaxosTestAlert")[-1:] + cause_incidents(run, webhook)
+
+    def is_open(url: str) -> bool:
+        try:
+            return bool(read_page(url))
+        except OSError:
+            return False
+
+    (tunnel,) = re.findall(r"Tunnel: .*\n +(ssh .*)", summary)
+    with subprocess.Popen(shlex.split(tunnel), cwd=ANSIBLE, stdin=subprocess.DEVNULL) as ssh:
+        try:
+            wait_until(lambda: is_open(alerts[0]["generatorURL"]), 30, "the tunnel opens")
+            for alert in alerts:
+                page, _, section = alert["annotations"]["runbook_url"].partition("#")
+                assert f'<h2 id="{section}">{alert["labels"]["alertname"]}</h2>' in read_page(page)
+                assert "Prometheus" in read_page(alert["generatorURL"])
+                assert "Alertmanager" in read_page(alert["externalURL"])
+        finally:
+            ssh.kill()
+
+
 def test_destroy_succeeds_with_grafana_installed(run: Run) -> None:
+    theirs = "/etc/prometheus/paxos-virtual/rules/paxos-theirs.yml"
+    run_on_monitor(run, f"install -D /dev/null {theirs}")
     destroy_and_check(run, "node1")
+    assert run_on_monitor(run, "find /etc/prometheus/paxos-virtual -type f").split() == [theirs]
+    assert run_on_monitor(run, f"grep -rl {SECRET} /etc || true") == ""

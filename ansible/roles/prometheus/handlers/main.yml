@@ -10,7 +10,7 @@
 - name: Reload Alertmanager
   paxos_service:
     layout: "{{ cluster_layout }}"
-    name: prometheus-alertmanager.service
+    name: "{{ prometheus_alertmanager_unit }}"
     state: reloaded
 
 - name: Restart Prometheus
@@ -22,7 +22,7 @@
 - name: Restart Alertmanager
   paxos_service:
     layout: "{{ cluster_layout }}"
-    name: prometheus-alertmanager.service
+    name: "{{ prometheus_alertmanager_unit }}"
     state: restarted
 
 - name: Restart the target discovery

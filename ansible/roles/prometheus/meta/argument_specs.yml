@@ -22,7 +22,7 @@ argument_specs:
       prometheus_listen_address:
         type: str
         choices: ["0.0.0.0", "127.0.0.1"]
-        description: Address that Prometheus listens on. It must be 0.0.0.0 or 127.0.0.1, because Grafana and the playbooks connect over loopback.
+        description: Address that Prometheus listens on, either 127.0.0.1 or 0.0.0.0. Anyone who can connect can read all metrics.
       prometheus_port:
         type: int
         description: Port that Prometheus listens on.
@@ -38,7 +38,22 @@ argument_specs:
         description: Additional scrape jobs, in the format of scrape_configs in prometheus.yml.
       prometheus_runbook_url:
         type: str
-        description: URL of docs/runbooks.md. Each alert links to its section of that page.
+        description: URL of your own copy of docs/runbooks.md. By default, alerts link to the copy that Prometheus serves.
+      prometheus_alert_webhook:
+        type: str
+        description: URL to which Alertmanager posts warnings and critical alerts. It is treated as a secret.
+      prometheus_alertmanager_enabled:
+        type: bool
+        description: With the standalone method, whether to run Alertmanager even without prometheus_alert_webhook.
+      prometheus_alertmanager_archive:
+        type: str
+        description: With the standalone method, the URL or the path on the controller of Alertmanager's release archive.
+      prometheus_alertmanager_checksum:
+        type: str
+        description: Checksum of that archive, in the form sha256:DIGEST or sha256:URL.
+      prometheus_alertmanager_binary:
+        type: str
+        description: With the standalone method, the path of an Alertmanager on the host to run instead of the archive's.
       prometheus_alertmanager_listen_address:
         type: str
         choices: ["0.0.0.0", "127.0.0.1"]
@@ -48,7 +63,7 @@ argument_specs:
         description: Port that Alertmanager listens on.
       prometheus_alertmanager_config:
         type: raw # a path; a list is another role's value, and is ignored
-        description: Alertmanager configuration on the controller. The default sends no notifications.
+        description: Alertmanager configuration on the controller. The default has no receiver other than prometheus_alert_webhook.
       prometheus_user:
         type: str
         description: User that an existing server runs as.

@@ -2,16 +2,8 @@
 - name: Install the client certificate
   ansible.builtin.import_tasks: certificate.yml
 
-- name: Check whether Prometheus can reach benchmarks on the controller
-  paxos_login:
-    host_address: "{{ cluster_host.address }}"
-    callback_port: "{{ prometheus_controller_port }}"
-  register: prometheus_login
-  check_mode: false
-  tags: [verify]
-
-# Prometheus watches these files, so it needs no reload.
-- name: Write the scrape targets
+# Prometheus reads these files while it runs, so it needs no reload.
+- name: Write the targets and the runbooks
   paxos_files:
     files:
       - "{{ prometheus_directory | deployment_record(cluster_host.base_port) }}"
@@ -19,11 +11,17 @@
       - {path: "{{ prometheus_directory }}/targets/paxosnode.yml", content: "{{ lookup('ansible.builtin.template', 'targets-paxosnode.yml.j2') }}"}
       - {path: "{{ prometheus_directory }}/targets/machine.yml", content: "{{ lookup('ansible.builtin.template', 'targets-machine.yml.j2') }}"}
       - {path: "{{ prometheus_directory }}/targets/bankclient.yml", content: "{{ lookup('ansible.builtin.template', 'targets-bankclient.yml.j2') }}"}
+      - {path: "{{ prometheus_directory }}/targets/alertmanager.yml", content: "{{ lookup('ansible.builtin.template', 'targets-alertmanager.yml.j2') }}"}
+      - {path: "{{ prometheus_directory }}/runbooks.d/runbooks.html", content: "{{ prometheus_docs_dir | render_runbooks }}"}
+
+- name: Find the installed rules
+  ansible.builtin.import_tasks: find_rules.yml
+  vars:
+    prometheus_rule_directories: ["{{ prometheus_directory }}/rules"]
 
 - name: Write the rules
   paxos_files:
     files: "{{ lookup('ansible.builtin.template', 'rule-files.yml.j2') | from_yaml }}"
-    prune: ["{{ prometheus_directory }}/rules/paxos-*.yml"]
   notify: Reload Prometheus
 
 # Scrape jobs and receivers can contain credentials.
@@ -39,18 +37,8 @@
   when: prometheus_install_method != 'existing'
   notify: Reload Prometheus
 
-- name: Write Alertmanager's configuration
-  paxos_files:
-    files:
-      - {path: "{{ prometheus_directory }}/targets/alertmanager.yml", content: "{{ lookup('ansible.builtin.template', 'targets-alertmanager.yml.j2') }}"}
-      - path: "{{ prometheus_directory }}/alertmanager.yml"
-        secret: "{{ lookup('ansible.builtin.template', 'alertmanager.yml.j2') }}"
-        group: "{{ prometheus_group }}"
-        mode: "0640"
-        backup: true
-        validate: amtool check-config %s
-  when: prometheus_is_managed
-  notify: Reload Alertmanager
+- name: Configure Alertmanager
+  ansible.builtin.import_tasks: alertmanager.yml
 
 - name: Write the standalone Prometheus's unit
   paxos_files:
@@ -79,4 +67,5 @@
     msg: >-
       Your Prometheus was not reconfigured or reloaded. Merge {{ prometheus_directory }}/snippet.yml into its
       configuration once, and reload it whenever the rules change.
+      {{ '' if prometheus_runbook_url else 'To make it serve the runbooks, add the flag --web.user-assets=%s/runbooks.d' | format(prometheus_directory) }}
   when: prometheus_install_method == 'existing'

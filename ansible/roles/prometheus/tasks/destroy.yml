@@ -1,19 +1,33 @@
 ---
-# destroy.yml removes a standalone server together with the cluster's other units and directories.
+# destroy.yml removes the standalone servers together with the cluster's other units and directories.
+- name: Skip a host without root
+  ansible.builtin.meta: end_role
+  when: not cluster_machine.facts.is_root
+
+- name: Find the installed rules
+  ansible.builtin.import_tasks: find_rules.yml
+  vars:
+    prometheus_rule_directories: [/etc/prometheus/rules, "{{ prometheus_existing_directory }}/rules"]
+
 - name: Remove the files for an existing server
-  paxos_files:
-    files: [{path: "/etc/prometheus/paxos{{ cluster_layout.suffix }}", state: absent}]
-  when: cluster_machine.facts.is_root
+  paxos_remove:
+    directories:
+      - path: "{{ prometheus_existing_directory }}"
+        files: "{{ prometheus_own_files + ['snippet.yml'] + prometheus_own_rules | map('relpath', prometheus_existing_directory) }}"
+  vars:
+    prometheus_own_rules: "{{ prometheus_written_rules.stdout_lines | select('match', prometheus_existing_directory | regex_escape ~ '/') }}"
+  register: prometheus_removal
 
 - name: Skip a package that cannot be this cluster's
   ansible.builtin.meta: end_role
-  when: not cluster_machine.facts.can_install_packages or prometheus_owner | length > 0
+  when: >-
+    not cluster_machine.facts.can_install_packages or prometheus_owner | length > 0 or prometheus_install_method == 'existing'
+    or not (prometheus_is_managed or cluster_machine.facts.package_owners.prometheus)
 
 - name: Inspect the host
   ansible.builtin.import_tasks: inspect.yml
 
 - name: Remove the servers that this role installed
-  when: prometheus_is_managed
   vars:
     prometheus_packages: >-
       {{ {'prometheus': prometheus_state, 'prometheus-alertmanager': prometheus_alertmanager_state} | dict2items
@@ -26,6 +40,13 @@
         state: stopped
       loop: "{{ prometheus_packages }}"
 
+    - name: Remove Alertmanager's configuration, which has the webhook's URL
+      paxos_files:
+        files: >-
+          {{ ['/etc/prometheus/alertmanager.yml', '/etc/prometheus/alertmanager.yml~', prometheus_alertmanager_override] | absent_files
+             + [prometheus_alertmanager_override | dirname] | absent_files(if_empty=true) }}
+      when: "'prometheus-alertmanager' in prometheus_packages"
+
     - name: Purge the Prometheus and Alertmanager packages
       paxos_apt:
         name: "{{ prometheus_packages }}"
@@ -36,11 +57,8 @@
 # On someone else's server, files with these names belong to its owner.
 - name: Remove the cluster's rules, targets and certificates
   paxos_files:
-    files: "{{ ['/etc/prometheus'] | product(prometheus_own_files | flatten) | map('path_join') | absent_files }}"
-    prune: [/etc/prometheus/rules/paxos-*.yml]
-  vars:
-    prometheus_own_files:
-      - [certs/ca.crt, certs/prometheus.crt, certs/prometheus.key]
-      - [targets/paxosnode.yml, targets/machine.yml, targets/bankclient.yml, targets/alertmanager.yml]
-      - deployment.json
-  when: prometheus_is_managed and prometheus_state.managed
+    files: >-
+      {{ (prometheus_written_rules.stdout_lines | select('match', '/etc/prometheus/rules/')
+          + ['/etc/prometheus'] | product(prometheus_own_files) | map('path_join')) | absent_files
+         + ['/etc/prometheus/runbooks.d'] | absent_files(if_empty=true) }}
+  when: prometheus_state.managed

@@ -14,13 +14,15 @@
     files:
       - path: /etc/default/prometheus-alertmanager
         content: |
-          # Written by ansible/deploy.yml. The empty cluster address closes the gossip port.
-          ARGS="--web.listen-address={{ prometheus_alertmanager_listen_address }}:{{ prometheus_alertmanager_port }} --cluster.listen-address="
+          # Written by ansible/deploy.yml.
+          ARGS="{{ prometheus_alertmanager_flags | join(' ') }}"
+      - {path: "{{ prometheus_alertmanager_override }}", content: "{{ lookup('ansible.builtin.file', 'redact-urls.conf', rstrip=false) }}"}
   notify: Restart Alertmanager
 
 - name: Install the Prometheus and Alertmanager packages
   paxos_apt:
     name: [prometheus, prometheus-alertmanager]
     install_recommends: false
-    update_cache: "{{ node_exporter_package | default({}) is not changed }}" # That task has just updated it.
+    state: latest # An installed version may be too old.
+    cache_valid_time: 600
   when: not prometheus_is_installed and not ansible_check_mode

@@ -7,6 +7,9 @@
       No changes were made. Set prometheus_install_method=standalone to run a server for this cluster.
   when: prometheus_is_managed and (prometheus_owner | length > 0 or not cluster_machine.facts.can_install_packages)
 
+- name: Check the webhook's settings
+  ansible.builtin.import_tasks: preflight_webhook.yml
+
 - name: Inspect the host
   ansible.builtin.import_tasks: inspect.yml
   when: prometheus_is_managed
@@ -23,6 +26,14 @@
          + prometheus_alertmanager_state.foreign_installation + prometheus_alertmanager_state.foreign_files }}
   when: prometheus_is_managed and prometheus_conflicts | length > 0
 
+- name: Check the version of the Prometheus package
+  ansible.builtin.include_role:
+    name: cluster
+    tasks_from: preflight_package
+  vars:
+    cluster_packaged_service: prometheus
+  when: prometheus_is_managed and cluster_machine.facts.packages.prometheus.state | default('installed') in ['unknown', 'too old']
+
 # The host checks these files fully before it replaces them, but it may not have the programs for that yet.
 - name: Check the syntax of the rules and of Alertmanager's configuration
   ansible.builtin.fail:
@@ -30,8 +41,9 @@
   vars:
     prometheus_syntax_problems: >-
       {{ prometheus_source_dir | syntax_problems('**/*.yml')
-         + (lookup('ansible.builtin.file', prometheus_alertmanager_file) | text_syntax_problems(prometheus_alertmanager_file)
-            if prometheus_is_managed else []) }}
+         + (prometheus_alertmanager_text | text_syntax_problems(prometheus_alertmanager_file)
+            or [prometheus_alertmanager_text | alertmanager_problem] | select | map('regex_replace', '^', 'prometheus_alertmanager_config ')
+            if prometheus_has_alertmanager else []) }}
   when: prometheus_syntax_problems | length > 0
 
 - name: Check that prometheus_user and prometheus_group exist
@@ -41,10 +53,13 @@
   loop: "{{ {'passwd': prometheus_user, 'group': prometheus_group} | dict2items }}"
   when: prometheus_install_method == 'existing' and cluster_machine.facts.is_root
 
-- name: Check the standalone Prometheus
+- name: Check the standalone servers
   ansible.builtin.include_role:
     name: cluster
     tasks_from: preflight_program
   vars:
-    cluster_archive: "{{ prometheus_program }}"
-  when: prometheus_is_standalone
+    cluster_archive: "{{ prometheus_standalone_program }}"
+  loop: "{{ prometheus_standalone_programs }}"
+  loop_control:
+    loop_var: prometheus_standalone_program
+    label: "{{ prometheus_standalone_program.name }}"

@@ -1,10 +1,10 @@
 ---
-- name: Record the Prometheus URL
+- name: Record the servers' URLs
   ansible.builtin.set_fact:
     prometheus_deployed:
-      url: http://{{ prometheus_host | host_port(prometheus_port) }}
-  vars:
-    prometheus_host: "{{ cluster_host.address if prometheus_listen_address == '0.0.0.0' else prometheus_listen_address }}"
+      url: "{{ prometheus_url }}"
+      alertmanager_url: "{{ prometheus_alertmanager_url if prometheus_has_alertmanager else '' }}"
+      has_webhook: "{{ prometheus_webhook | length > 0 }}"
 
 - name: Query the Prometheus API
   when: prometheus_install_method != 'existing' and not ansible_check_mode
@@ -37,15 +37,5 @@
       retries: 20
       delay: 1
 
-    - name: Wait until Prometheus has discovered Alertmanager
-      ansible.builtin.uri:
-        url: http://127.0.0.1:{{ prometheus_port }}/api/v1/alertmanagers
-        use_proxy: false
-        return_content: true
-      register: prometheus_alertmanagers
-      until:
-        - prometheus_alertmanagers is succeeded
-        - prometheus_alertmanagers.json.data.activeAlertmanagers | length == 1
-      retries: 20
-      delay: 1
-      when: prometheus_is_managed
+- name: Verify Alertmanager and the webhook
+  ansible.builtin.import_tasks: verify_alerts.yml

@@ -1,0 +1,20 @@
+---
+# Send a test alert to prometheus_alert_webhook. This playbook succeeds only if the webhook accepts it, and changes nothing.
+#
+#   ansible-playbook ansible/test_alert.yml
+
+- name: Check the hosts
+  ansible.builtin.import_playbook: check_hosts.yml
+  vars:
+    preflight_required_hosts: [monitoring]
+    preflight_changed_hosts: monitoring
+
+- name: Send a test alert
+  hosts: monitoring
+  gather_facts: false
+  become: true
+  tasks:
+    - name: Send a test alert
+      ansible.builtin.include_role:
+        name: prometheus
+        tasks_from: test_alert
