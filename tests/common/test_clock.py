@@ -51,6 +51,8 @@ ALLOWED_USES = {
     ("paxos_twisted/server/web/http.py", "time.time_ns"): "the /clock endpoint",
     ("paxos_twisted/observability/logs.py", "time.time"): "log timestamps",
     ("paxos_twisted/observability/metrics/registry.py", "time.time"): "host boot time",
+    ("ansible/library/paxos_alertmanager.py", "time.time"): "the end of the test alert",
+    ("ansible/library/paxos_alertmanager.py", "time.gmtime"): "the end of the test alert",
     ("lab/paxos_twisted_lab/host_load.py", "time.time_ns"): "host boot time",
     ("lab/paxos_twisted_lab/machines/__main__.py", "time.time"): "a scenario's time range on the dashboards",
     ("lab/paxos_twisted_lab/local/faulty_node.py", "time.time"): "injects clock skew",
