@@ -425,7 +425,7 @@ def test_daemonctl_starts_only_named_units(layout: dict[str, Any], verb: str) ->
     assert result.returncode and f"{verb} requires a unit" in result.stderr
 
 
-def test_programs_for_the_hosts_use_no_syntax_newer_than_python_3_8() -> None:
+def test_programs_for_the_hosts_use_no_syntax_newer_than_python_3_9() -> None:
     for path in [
         *(ANSIBLE / "library").glob("*.py"),
         *MODULE_UTILS.glob("*.py"),
