@@ -61,7 +61,13 @@ scrape_configs:
       - {regex: node, action: labeldrop}
 
   # Node exporters, with the cluster and node labels of the node on the same host.
+  # The playbooks give their exporters the label __scheme__: https. These too have self-signed certificates.
   - job_name: machine
+    # For a plaintext cluster, remove tls_config.
+    tls_config:
+      insecure_skip_verify: true
+      cert_file: certs/prometheus.crt
+      key_file: certs/prometheus.key
     scrape_interval: 5s
     scrape_timeout: 4s
     follow_redirects: false

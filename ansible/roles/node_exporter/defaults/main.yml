@@ -1,5 +1,6 @@
 ---
 node_exporter_enabled: true
+node_exporter_anonymous: false
 node_exporter_port: "{{ cluster_host.node_exporter_port }}"
 node_exporter_install_method: "{{ 'package' if cluster_machine.facts.use_packages.node_exporter else 'standalone' }}"
 node_exporter_listen_address: "{{ cluster_host.address }}"

@@ -4,4 +4,3 @@
     layout: "{{ cluster_layout }}"
     name: "{{ node_exporter_unit }}"
     state: restarted
-  when: node_exporter_is_standalone or node_exporter_state.installed # a new package starts with the new flags

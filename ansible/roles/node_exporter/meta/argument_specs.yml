@@ -6,6 +6,9 @@ argument_specs:
       node_exporter_enabled:
         type: bool
         description: Whether this host has a node exporter for Prometheus to scrape.
+      node_exporter_anonymous:
+        type: bool
+        description: Whether the exporter of a TLS cluster serves plain HTTP to anyone. Set it in the inventory, where the prometheus role sees it.
       node_exporter_install_method:
         type: str
         choices: [package, standalone, existing]

@@ -22,3 +22,10 @@
         state: absent
         purge: true
       when: destroy_packages | default(false) | bool
+
+- name: Remove the node exporter's key and systemd override
+  paxos_remove:
+    directories:
+      - {path: "{{ node_exporter_package_tls_dir }}", files: [ca.crt, server.pem, web.yml]}
+      - {path: "{{ node_exporter_override_file | dirname }}", files: ["{{ node_exporter_override_file | basename }}"]}
+  when: node_exporter_install_method == 'package' and node_exporter_state.managed

@@ -7,6 +7,10 @@
   ansible.builtin.include_tasks: "{{ node_exporter_install_method }}.yml"
   when: node_exporter_is_managed or node_exporter_is_standalone
 
+- name: Restrict access to the node exporter
+  ansible.builtin.include_tasks: tls.yml
+  when: node_exporter_is_private
+
 - name: Apply the changes
   ansible.builtin.meta: flush_handlers
 

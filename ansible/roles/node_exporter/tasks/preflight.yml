@@ -29,6 +29,14 @@
           Set node_exporter_install_method=existing to scrape it as it is.
       when: node_exporter_state.foreign_installation | length > 0
 
+- name: Check the version of the node exporter package
+  ansible.builtin.include_role:
+    name: cluster
+    tasks_from: preflight_package
+  vars:
+    cluster_packaged_service: node_exporter
+  when: node_exporter_is_managed and not node_exporter_state.installed and node_exporter_package_state in ['unknown', 'too old']
+
 - name: Check the standalone node exporter
   ansible.builtin.include_role:
     name: cluster

@@ -17,10 +17,8 @@
     node_exporter_service:
       name: paxos-node-exporter
       description: Node exporter for Paxos-Twisted cluster {{ cluster_name }}
-      argv:
-        - "{{ node_exporter_executable }}"
-        - "{{ node_exporter_listen_flag }}"
-        - --collector.textfile.directory={{ cluster_layout.monitoring_dir }}/node-exporter
+      argv: >-
+        {{ [node_exporter_executable, '--collector.textfile.directory=' ~ cluster_layout.monitoring_dir ~ '/node-exporter'] + node_exporter_flags }}
       system_settings: {User: "{{ cluster_layout.monitoring_account }}"}
       is_permanent: true
   notify: Restart the node exporter
