@@ -6,6 +6,19 @@
 - name: Run the preflight checks and build the release
   ansible.builtin.import_playbook: preflight.yml
 
+- name: Keep the revocations that a restore would undo
+  hosts: paxosnodes:clients:monitoring:&paxos_available
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tags: [nodes]
+  tasks:
+    - name: Save the cluster's revocations
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: save_revocations
+      when: restore_backup is defined
+
 - name: Prepare hosts without root
   hosts: paxos_available
   gather_facts: false

@@ -263,7 +263,6 @@ def test_node_with_missing_or_foreign_data_is_not_started(run: Run) -> None:
     output = run(*playbook("deploy"), code=2)
     assert "node2 has no data, but node1 and node3 have data." in output
     assert "Is its disk mounted?" in output
-    # The node itself detects a data directory that belongs to another node.
     run("./paxoslab", "ssh", "node1", f"sudo tar -C {data} -cf - data > /tmp/data.tar && sudo chmod 644 /tmp/data.tar")
     key, known_hosts = Lab.from_subnet(SUBNET).key, Lab.from_subnet(SUBNET).known_hosts
     archive = subprocess.run(
@@ -285,7 +284,7 @@ def test_node_with_missing_or_foreign_data_is_not_started(run: Run) -> None:
         check=True,
     )
     output = " ".join(run(*playbook("deploy", "--tags", "nodes"), code=2).split())
-    assert f"node2: the data directory {data}/data cannot be used by node 2 of cluster virtual" in output
+    assert f"node2: {data}/data belongs to node 1, but the inventory makes this host node 2" in output
     run("./paxoslab", "ssh", "node2", f"sudo rm -r {data}/data && sudo mv {data}/away {data}/data")
     run("./paxoslab", "ssh", "node2", "sudo systemctl start paxosnode@virtual")
     after = node_pids(run)
@@ -301,7 +300,7 @@ def test_new_cluster_is_restored_from_backup(run: Run, versions: Versions, tmp_p
     backup = tmp_path / "last.backup"
     backup.write_bytes(base64.b64decode(run("./paxoslab", "ssh", "monitor", "sudo base64 /tmp/last.backup")))
     deploy = playbook("restore", "--tags", "nodes", "-e", f"paxosnode_restore_from={backup}")
-    assert "A backup can only be restored into a new cluster" in " ".join(run(*deploy, code=2).split())
+    assert "sets aside the data of node1, node2, node3" in " ".join(run(*deploy, code=2).split())
     for name in ("node1", "node2", "node3"):
         run(
             "./paxoslab",

@@ -14,6 +14,7 @@
   ansible.builtin.command:
     argv: >-
       {{ paxosnode_as_user
-         + [cluster_home ~ '/bin/paxosctl', '--config', paxosnode_restore_config, 'restore', paxosnode_restore_copy, paxosnode_id | string] }}
+         + [cluster_home ~ '/bin/paxosctl', '--config', paxosnode_restore_config, 'restore', paxosnode_restore_copy, paxosnode_id | string]
+         + (['--revocations', cluster_node_certs ~ '/ca.cutoffs'] if cluster_security == 'tls' and 'ca.cutoffs' in cluster_trust else []) }}
   register: paxosnode_restored
   changed_when: true
