@@ -62,7 +62,8 @@ $(READY): pyproject.toml requirements/runtime.txt requirements/build.txt
 	  package=$$($(PYTHON) -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])'); \
 	  if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
 	    echo "Installing $$package, which $(PYTHON) needs to create virtual environments ..."; \
-	    apt-get update -q && DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "$$package"; \
+	    apt-get update -q || echo "Trying the package lists that apt already has ..."; \
+	    DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -q -y --no-install-recommends "$$package"; \
 	  else \
 	    echo "$(PYTHON) cannot create virtual environments here. On Debian and Ubuntu: sudo apt-get install $$package" >&2; \
 	    exit 1; \
@@ -111,7 +112,7 @@ lab-down: $(READY) ## remove the virtual lab and its data
 # Every test belongs to exactly one stage (see CONTRIBUTING.md). `make test` is the quick stage, and test-NAME is stage NAME.
 PYTEST := $(BIN)/pytest --quiet --no-loadscope-reorder
 RUN_STAGE = $(PYTEST) --stage=$(@:test-%=%) --junitxml=build/$@.xml --durations 5
-LAB_TESTS := test-lab $(addprefix test-lab-,maintenance monitoring errors applications examples shared team upgrade)
+LAB_TESTS := test-lab $(addprefix test-lab-,maintenance monitoring errors applications examples shared team upgrade recipes)
 .PHONY: test-checks test-simulation test-core test-integration test-examples test-compat test-platforms $(LAB_TESTS)
 
 test: $(DEV) ## run before every commit: lint, types, unit tests, seeds for each engine and a real failover

@@ -33,6 +33,7 @@ jobs:
           - lab-shared
           - lab-team
           - lab-upgrade
+          - lab-recipes
     steps:
       - uses: actions/checkout@v7
         with:
