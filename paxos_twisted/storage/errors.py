@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 REPLACEMENT_ADVICE = (
     "The node may have lost promises or votes, so it must not use this data directory. Do not delete single files. "
+    "If another host has replaced this one, switch this one off. "
     "If the other nodes still accept writes, move the whole directory away, start the node with --init, and readmit it "
     "with `paxosctl member apply`. Otherwise, keep the directory, because --init may create an empty cluster. If "
     "starting all other nodes does not help or is impossible, restore a backup or run "

@@ -145,6 +145,52 @@ def test_node_with_stale_data_rejoins_using_suggested_command(tmp_path: Path) ->
         assert check_output("bankclient", "balance", 17, env=env) == "account 17: balance 100\n"
 
 
+@pytest.mark.parametrize("successor", [3, 4])
+def test_replaced_host_that_returns_is_told_to_switch_off(tmp_path: Path, successor: int) -> None:
+    with LocalCluster.create(tmp_path / "cluster") as cluster:
+        document, path = yaml.safe_load(cluster.config_path.read_text()), cluster.directory / "replaced.yml"
+        advice = f"switch off the node at {cluster.config.node(NODE_3).address}"
+        address, http = (f"127.0.0.1:{port}" for port in allocate_ports(2))
+        document["nodes"][2] = {"id": successor, "address": address, "http": http, "data_dir": "data/successor"}
+        path.write_text(yaml.safe_dump(document))
+        if successor != NODE_3:
+            maintenance.paxosctl(path, "cert", "issue")
+
+        def status(node: int) -> NodeStatus | None:
+            response = fetch_statuses(make_admin_clients(load(path)))[NodeId(node)]
+            return response if isinstance(response, NodeStatus) else None
+
+        def reason_of_old_host() -> str:
+            return getattr(cluster.statuses()[NODE_3], "not_ready", "")
+
+        cluster.start()
+        cluster.wait_ready()
+        check_output("bankclient", "--config", path, "deposit", 17, 100)
+        cluster.kill(NODE_3)
+        program = [sys.executable, "-m", "paxos_twisted.server", "--config", str(path), "--node-id", str(successor)]
+        with subprocess.Popen([*program, "--init"]) as process:
+            try:
+                cluster.wait_until(lambda: status(successor) is not None, 60, "the successor is unreachable")
+                assert "switch off" not in status(successor).not_ready
+                maintenance.paxosctl(path, "member", "apply", "--wait=100s")
+                cluster.wait_until(lambda: getattr(status(successor), "ready", False), 60, "the successor is not ready")
+
+                for _ in range(2):  # The second start finds the fence on the disk.
+                    cluster.start(NODE_3)
+                    cluster.wait_until(lambda: "is fenced" in reason_of_old_host(), 60, "the old host was not fenced")
+                    assert advice in reason_of_old_host()
+                    cluster.wait_until(
+                        lambda: advice in cluster.log_path(NODE_1).read_text(), 60, "node 1 gave no advice"
+                    )
+                    cluster.stop(NODE_3)
+                assert "readmit" not in cluster.log_path(NODE_3).read_text()
+                cluster.wait_until(lambda: not status(1).findings, 60, "following the advice did not help")
+                cluster.kill(NODE_1)
+                assert check_output("bankclient", "--config", path, "deposit", 17, 1) == "account 17: balance 101\n"
+            finally:
+                process.kill()
+
+
 def test_cluster_resizes_from_three_to_five_to_seven_to_three(tmp_path: Path) -> None:
     with LocalCluster.create(tmp_path, 3) as cluster:
         path, new_nodes = cluster.config.path, [NodeId(node) for node in (4, 5, 6, 7)]

@@ -54,6 +54,7 @@ from paxos_twisted.consensus.node_metadata import (
     extract_process_nonce,
     format_boot_id,
 )
+from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.durability.write_barrier import WriteBarrier
 from paxos_twisted.replica.interfaces import DriverHost, Network
@@ -149,6 +150,8 @@ class JoinGuard:
         """Whether the engine may run."""
         self.metadata = metadata
         """The latest metadata, which may not be durable yet."""
+        self.latest_members: tuple[MemberInfo, ...] = metadata.members
+        """The members of the newest epoch that this node has heard of. Only the advice to a fenced node uses them."""
         self.peer_records = {peer.node: peer for peer in metadata.peers}
         self._node = config.node
         self.storage_id = recovered.storage_id
@@ -339,9 +342,7 @@ class JoinGuard:
         if self.state is JoinState.MEMBER:
             return ""
         if self.state is JoinState.FENCED:
-            return (
-                f"node {self._node} is fenced: {self.metadata.fence_reason}. To readmit it, run: paxosctl member apply"
-            )
+            return f"node {self._node} is fenced: {self.metadata.fence_reason}. {self._advise_fenced()}"
         for peer in self._peers.values():
             if peer.problem:
                 return f"node {self._node} cannot join: {peer.problem}"
@@ -359,6 +360,24 @@ class JoinGuard:
         if not pending_nodes:
             return "bootstrap requires agreement from all nodes; check the status of the other nodes"
         return f"bootstrap requires all nodes: waiting for {pending_nodes}"
+
+    def _advise_fenced(self) -> str:
+        """Return what the operator of this fenced node should do.
+
+        A former member must not suggest `paxosctl member apply`. Its host still has the old configuration file, with
+        which that command would evict the node's successor. A node that has never joined is itself the successor.
+        """
+        address = self.metadata.address
+        if self.metadata.has_joined and address and self.latest_members:
+            member = next((member for member in self.latest_members if member.node == self._node), None)
+            if member is None:
+                return (
+                    f"It has been removed or replaced, so switch off the node at {address}. If you want it back, see "
+                    "docs/operations.md#change-the-membership"
+                )
+            if member.storage_id != self.storage_id and member.address != address:
+                return f"The node at {member.address} has replaced it, so switch off the node at {address}"
+        return "To readmit it, run: paxosctl member apply"
 
     def list_problems(self) -> list[str]:
         """Return a message for each join problem of this node and its peers."""

@@ -181,6 +181,8 @@ class Reconfigurator:
         self._seed_members: tuple[MemberInfo, ...] = ()
         self._is_writing_chunks = False
         self._staged_until_ms = now_ms
+        if members := self.last_known_members:
+            driver.join_guard.latest_members = members
 
     @property
     def learner_status(self) -> LearnerStatus | None:
@@ -443,7 +445,9 @@ class Reconfigurator:
                 epoch=epoch.number, forced_recovery_id=epoch.forced_recovery_id, members=epoch.members
             )
             yield SaveLastKnown(self._last_known)
-        yield AnnounceMembers(self.last_known_members or epoch.members)
+        members = self.last_known_members or epoch.members
+        yield AnnounceMembers(members)
+        self._driver.join_guard.latest_members = members
         self._driver.join_guard.leave(describe_removal(self._config.node, epoch.number, epoch.members))
 
     # Transitions. A procedure is never resumed after `StartEpoch`, `ReplaceLog` or `StopForUpgrade`.

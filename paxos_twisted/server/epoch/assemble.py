@@ -152,6 +152,7 @@ class ComponentFactory:
             address=str(config.node(self.node).address),
             http=str(config.node(self.node).http or ""),
             identity=self.network.identity,
+            member_addresses=config.addresses,
         )
         addresses = config.addresses
 

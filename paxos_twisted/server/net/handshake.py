@@ -51,6 +51,8 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     """The address of the admin API, or an empty string."""
     identity: Identity | None = None
     """The TLS identity for mutual authentication, or None if TLS is disabled."""
+    member_addresses: dict[NodeId, str] = {}
+    """The address of each member in this epoch. Only the text of rejections depends on it."""
 
     def make_peer_hello(self, peer: NodeId) -> PeerHello:
         """Build the handshake message to send to `peer`."""
@@ -93,21 +95,19 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
         if hello.forced_recovery_id != self.forced_recovery_id:
             excluded_node = self.node if hello.forced_recovery_id > self.forced_recovery_id else hello.sender
             recovered_at = max(hello.forced_recovery_id, self.forced_recovery_id).rpartition(" ")[0]
-            detail = (
-                f"the cluster was force-recovered without node {excluded_node} ({recovered_at}); to add it back, run "
-                "`paxosctl member apply`"
-            )
+            address = self.address if excluded_node == self.node else hello.address
+            advice = advise_non_member(address, "to add it back, run `paxosctl member apply`")
+            detail = f"the cluster was force-recovered without node {excluded_node} ({recovered_at}); {advice}"
             return HandshakeRejected("epoch" if excluded_node == self.node else "forced-recovery", detail)
         if hello.epoch != self.epoch:  # [rule 36]
             epochs = f"node {self.node} is in epoch {self.epoch}, node {hello.sender} is in epoch {hello.epoch}"
-            return HandshakeRejected("epoch", f"membership epoch mismatch: {epochs}; the lagging node will catch up")
+            return HandshakeRejected("epoch", f"membership epoch mismatch: {epochs}; {self._advise_lagging(hello)}")
         if hello.version != self.format_version:
             return _format_mismatch(hello.version, hello.sender, self)
         if hello.sender not in self.members or hello.sender == self.node:
             members = ", ".join(map(str, self.members))
-            return HandshakeRejected(
-                "node", f"node {hello.sender} is not a peer of node {self.node} (members: {members})"
-            )
+            detail = f"node {hello.sender} is not a peer of node {self.node} (members: {members})"
+            return HandshakeRejected("node", f"{detail}; {advise_non_member(hello.address, 'finish adding it')}")
         if hello.settings != self.settings:
             detail = describe_mismatch(self.node, self.settings, hello.sender, hello.settings)
             return HandshakeRejected("settings", detail)
@@ -120,6 +120,23 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
             )
         return None
 
+    def is_at_member_address(self, hello: PeerHello) -> bool:
+        """Return whether the sender is where this node's epoch expects it. Otherwise, it is a former or future member.
+
+        A handshake cannot tell those apart: it names no data directory, and both can be in epoch 0.
+        """
+        return self.member_addresses.get(hello.sender) == hello.address
+
+    def _advise_lagging(self, hello: PeerHello) -> str:
+        """Return what to expect of the node in the older epoch, or what to do about it."""
+        if hello.epoch > self.epoch:  # Only the newer epoch knows whether this node is still a member.
+            return advise_non_member(self.address, "it will catch up")
+        if self.is_at_member_address(hello):
+            return "the lagging node will catch up"
+        address = self.member_addresses.get(hello.sender)
+        membership = f"the member with that ID is at {address}" if address else "that ID is not a member"
+        return f"{membership}; {advise_non_member(hello.address, 'finish adding or moving it')}"
+
     def check_client(self, hello: ClientHello) -> HandshakeRejected | None:
         """Validate a client's handshake, and return a rejection or None."""
         if hello.version != PROTOCOL_VERSION:
@@ -130,6 +147,17 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
             detail = f"node {self.node} runs the application {self.application!r}, not the requested one"
             return HandshakeRejected("application", detail)
         return None
+
+
+def advise_non_member(address: str, alternative: str) -> str:
+    """Return the advice for a node that may have been replaced, followed by the advice for one that has not.
+
+    The order matters: admitting a replaced node would evict its successor, and waiting for it would never end.
+    """
+    return (
+        f"switch off the node at {escape_control_chars(address)} if it has been replaced or removed; otherwise, "
+        f"{alternative}"
+    )
 
 
 def decode_hello(payload: bytes) -> Hello:

@@ -23,7 +23,7 @@ from paxos_twisted.consensus.node_metadata import BOOTSTRAP_WAIT_REASON
 from paxos_twisted.protocol.handshake import HandshakeRejected, PeerHello, PeerWelcome
 from paxos_twisted.server.net.connections import ConnectionRegistry
 from paxos_twisted.server.net.framing import FrameConnection, set_dead_peer_timeout
-from paxos_twisted.server.net.handshake import LocalNode
+from paxos_twisted.server.net.handshake import LocalNode, advise_non_member
 from paxos_twisted.server.peers.delay_queue import DelayQueue
 from paxos_twisted.server.peers.faults import FaultLayer
 from paxos_twisted.server.peers.inbound import PeerInbox, PeerStream
@@ -32,6 +32,9 @@ from paxos_twisted.transport.transport import SocketFactory
 
 BOOTSTRAP_WAIT_S: Final = DIAL_TIMEOUT_S + REDIAL_MAX_S
 """Time within which any existing member that expects this node will have dialed it."""
+
+REJECTION_TTL_S: Final = 5 * REDIAL_MAX_S
+"""Time after which a rejected process that no longer dials counts as switched off."""
 
 METERED_BYTES_MIN: Final = 1024
 """Size of the smallest message whose retransmission is counted. Smaller ones are many, but cannot fill a link."""
@@ -93,6 +96,7 @@ class PeerManager:
         self._closed_stream_bytes = dict.fromkeys(self.links, 0)
         self._sender_addresses: dict[NodeId, str] = {}  # The address in the handshake of each stream.
         self._inbound_rejections: dict[NodeId, str] = {}
+        self._last_rejected_s: dict[NodeId, float] = {}
         self._encode = msgspec.msgpack.Encoder().encode
         self._past_injected_drops = 0  # Messages dropped by previous fault layers.
         self._delay_queue: DelayQueue[tuple[PeerLink, bytes, type[Any]]] = DelayQueue(
@@ -186,7 +190,7 @@ class PeerManager:
             connection.abort()
             return None
         if rejection is not None:
-            self._reject(connection, node, rejection)
+            self._reject(connection, hello, rejection)
             if rejection.reason == "epoch" and hello.epoch > self.local_node.epoch:
                 self._newer_hello = hello
                 tracked_node, expires_s = self._unknown_peer
@@ -220,14 +224,16 @@ class PeerManager:
         stream = self.streams.get(hello.sender)
         known = [str(address) for address in self.links[node].addresses]
         if hello.address not in known:
+            fix = "restart all nodes with the same addresses, or run `paxosctl member apply`"
             return HandshakeRejected(
                 "settings",
                 f"node {node} has the address {escape_control_chars(hello.address)}, but node {self.local_node.node} "
-                f"expects {' or '.join(known)}; restart all nodes with the same addresses, or run `paxosctl member "
-                "apply`",
+                f"expects {' or '.join(known)}; {advise_non_member(hello.address, fix)}",
             )
         if stream is not None and stream.connection.is_open and self._sender_addresses[node] != hello.address:
-            return HandshakeRejected("node", f"node {node} is already running at {self._sender_addresses[node]}")
+            advice = advise_non_member(hello.address, "switch off the other one")
+            detail = f"node {node} is already running at {self._sender_addresses[node]}; {advice}"
+            return HandshakeRejected("node", detail)
         return None
 
     def take_newer_hello(self) -> PeerHello | None:
@@ -290,17 +296,33 @@ class PeerManager:
         """Return a description of each current handshake rejection, outbound ones first."""
         outbound = [f"no link to node {node}: {link.rejection}" for node, link in self.links.items() if link.rejection]
         return outbound + [
-            f"rejected node {node}: {detail}" for node, detail in sorted(self._inbound_rejections.items())
+            f"rejected node {node}: {detail}"
+            for node, detail in sorted(self._inbound_rejections.items())
+            if not self._has_duplicate_left(node)
         ]
 
-    def _reject(self, connection: FrameConnection, node: NodeId, rejection: HandshakeRejected) -> None:
+    def _has_duplicate_left(self, node: NodeId) -> bool:
+        """Return whether the rejected process has stopped dialing, while another one is connected under its ID.
+
+        A successful handshake clears a rejection, but the connected process has no reason to make one.
+        """
+        stream = self.streams.get(node)
+        silence_s = self.connections.clock.seconds() - self._last_rejected_s[node]
+        return stream is not None and stream.connection.is_open and silence_s > REJECTION_TTL_S
+
+    def _reject(self, connection: FrameConnection, hello: PeerHello, rejection: HandshakeRejected) -> None:
+        node = hello.sender
         connection.finish(self._encode(rejection))
         if node not in self.links:  # Track only members, to bound memory.
             self.connections.record_rejection("peer", rejection.reason, f"{connection.address}: {rejection.text}")
             return
         self.connections.record_rejection("peer", rejection.reason)
+        self._last_rejected_s[node] = self.connections.clock.seconds()
         if self._inbound_rejections.get(node) != rejection.text:
             self._inbound_rejections[node] = rejection.text
             # Members enter an epoch at different times. The dialing node logs an error if the mismatch persists.
-            emit = _log.info if rejection.reason == "epoch" else _log.error
+            emit = _log.error
+            if rejection.reason == "epoch":
+                is_lag = hello.epoch > self.local_node.epoch or self.local_node.is_at_member_address(hello)
+                emit = _log.info if is_lag else _log.warn
             emit("rejected node {node} at {at}: {text}", node=node, at=connection.address, text=rejection.text)

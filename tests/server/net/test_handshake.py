@@ -1,5 +1,6 @@
 """Tests for handshake decoding and validation."""
 
+import re
 from typing import Any
 
 import pytest
@@ -96,3 +97,21 @@ def test_peer_reply_validation(reply: PeerWelcome | HandshakeRejected, reason: s
 def test_unexpected_reply_type_raises() -> None:
     with pytest.raises(HandshakeError):
         decode_peer_reply(encode(peer_hello()), NODE_2, local_node())
+
+
+@pytest.mark.parametrize(
+    ("overrides", "suspect"),
+    [
+        pytest.param({}, None, id="lagging member"),
+        pytest.param({"address": "old:7102"}, "old:7102", id="replaced under the same ID"),
+        pytest.param({"sender": 4}, "127.0.0.1:7104", id="removed"),
+        pytest.param({"sender": 4, "epoch": 1}, "127.0.0.1:7104", id="removed while running"),
+        pytest.param({"epoch": 2}, "127.0.0.1:7101", id="the receiver is behind"),
+        pytest.param({"forced_recovery_id": ""}, "127.0.0.1:7102", id="left out of a forced recovery"),
+        pytest.param({"forced_recovery_id": "2027"}, "127.0.0.1:7101", id="the receiver was left out"),
+    ],
+)
+def test_rejection_names_the_node_that_may_have_been_replaced(overrides: dict[str, Any], suspect: str | None) -> None:
+    receiver = local_node(epoch=1, forced_recovery_id="2026", member_addresses={NODE_2: "127.0.0.1:7102"})
+    text = receiver.check_peer(peer_hello(**{"forced_recovery_id": "2026", **overrides})).text
+    assert re.findall(r"switch off the node at (\S+)", text) == ([suspect] if suspect else [])
