@@ -46,14 +46,18 @@ def identity_problems(
 def replaced_hosts(nodes: Mapping[str, Facts], digest: str) -> list[str]:
     """Return the nodes whose data a restore of the backup with this digest has to set aside.
 
-    An interrupted restore of the same backup keeps what it has finished, because no node has started from that.
+    An interrupted restore of the same backup keeps what it has finished, unless a node has since started from that.
     """
     return [
         host
         for host, facts in nodes.items()
-        if set(facts["data"]["entries"]) - IGNORED_ENTRIES
-        and not (facts["data"]["restoring"] == digest and facts["data"]["has_log"])
+        if set(facts["data"]["entries"]) - IGNORED_ENTRIES and not _is_freshly_restored(facts, digest)
     ]
+
+
+def _is_freshly_restored(facts: Facts, digest: str) -> bool:
+    has_started = facts["unit"]["enabled"] == "enabled" or facts["unit"]["active"] == "active"
+    return facts["data"]["restoring"] == digest and facts["data"]["has_log"] and not has_started
 
 
 def describe_backup(path: str, header: Mapping[str, Any], origin: Mapping[str, Any]) -> str:

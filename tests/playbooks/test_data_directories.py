@@ -63,10 +63,11 @@ def test_restore_keeps_only_what_it_has_finished_from_the_same_backup():
         "old": with_data(),
         "finished": with_data(restoring="digest"),
         "unfinished": with_data(restoring="digest", has_log=False, entries=["node.db.new"]),
+        "started": with_data(restoring="digest") | {"unit": {"enabled": "enabled", "active": "inactive"}},
         "from another backup": with_data(restoring="other"),
         "empty": with_data(has_log=False, entries=["lock", "lost+found"]),
     }
-    assert filters.replaced_hosts(nodes, "digest") == ["old", "unfinished", "from another backup"]
+    assert filters.replaced_hosts(nodes, "digest") == ["old", "unfinished", "started", "from another backup"]
 
 
 @pytest.fixture
