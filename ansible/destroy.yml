@@ -1,9 +1,11 @@
 ---
 # Remove the cluster, including all data, the clients and the monitoring configuration. This cannot be undone.
+# The backups, the secrets on the controller and all files that the playbooks did not create are kept.
 # NAME is the inventory's cluster_name. Nothing is removed if a host has a cluster with that name but another CA.
 #
 #   ansible-playbook ansible/destroy.yml -e confirm=NAME
 #   ansible-playbook ansible/destroy.yml -e confirm=NAME -e destroy_packages=yes   also purge the monitoring packages
+#   ansible-playbook ansible/destroy.yml -e confirm=NAME -e destroy_secrets=yes    also delete the CA, the keys and Grafana's password
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -14,13 +16,34 @@
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
   tasks:
+    # This finds a missing vault password before any host is changed.
+    - name: List the secrets to delete
+      ansible.builtin.import_role:
+        name: cluster
+        tasks_from: remove_certificates
+      vars:
+        cluster_only_lists_secrets: true
+      check_mode: true
+      when: destroy_secrets | default(false) | bool
+
     - name: Require the cluster's name as confirmation
       ansible.builtin.assert:
-        that: confirm | default('') | string == cluster_name | default('lab') | string
+        that: confirm | default('') | string == cluster_name | string
         quiet: true
-        fail_msg: >-
+        fail_msg: |-
           This removes the cluster and all its data from {{ ansible_play_hosts_all | join(', ') }}.
-          No changes were made. To proceed, pass the cluster's name: -e confirm={{ cluster_name | default('lab') }}
+          That includes its users, the data that replace.yml or restore.yml has set aside, its programs, configuration and backup
+          timers, and the history of standalone monitoring services.
+          {% if destroy_packages | default(false) | bool %}
+          It also purges the monitoring packages that the playbooks have installed, which may delete their data.
+          {% endif %}
+          {% if destroy_secrets | default(false) | bool %}
+          It also deletes these files in {{ cluster_secrets_dir | normpath }}: {{ cluster_retired_secrets.removed | join(', ') or 'none' }}.
+          {% else %}
+          It keeps the CA and the other secrets in {{ cluster_secrets_dir | normpath }}, unless you add -e destroy_secrets=yes.
+          {% endif %}
+          It keeps the backups, and all files that the playbooks did not create.
+          No changes were made. To proceed, pass the cluster's name: -e confirm={{ cluster_name }}
       run_once: true
 
 - name: Check the hosts
@@ -32,6 +55,7 @@
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
   become: true
+  vars_files: [vars/installed_files.yml]
   vars:
     destroy_facts: "{{ cluster_machine.facts }}"
     destroy_units: "{{ cluster_layout.units | dict2items | selectattr('key', 'in', destroy_facts.units) | map(attribute='value') }}"
@@ -60,6 +84,27 @@
         enabled: false
         state: stopped
 
+    # The next deployment with this CA would otherwise accept the revoked certificates again.
+    - name: Save the revocations
+      ansible.builtin.import_role:
+        name: cluster
+        tasks_from: save_revocations
+
+    - name: Refuse to delete the last copy of the revocations
+      ansible.builtin.fail:
+        msg: |-
+          No node's revocations could be read. The services were stopped, but nothing was removed.
+          {% for problem in cluster_revocations.problems %}
+          - {{ problem }}
+          {% endfor %}
+          A later cluster with the same CA would accept the credentials that this one has revoked. If there are none, or you will
+          revoke them again, add -e confirm_older=revocations. To delete the CA as well, add -e destroy_secrets=yes.
+      when:
+        - cluster_revocations is defined and cluster_revocations.problems | length > 0 and cluster_revocations.read | length == 0
+        - groups['paxosnodes'] is subset(ansible_play_hosts) # otherwise, other nodes keep them
+        - "'revocations' not in (confirm_older | default('')).split(',') and not destroy_secrets | default(false) | bool"
+      run_once: true
+
     - name: Remove the cluster's entries from the crontab
       ansible.builtin.cron:
         name: "{{ item }}"
@@ -77,39 +122,40 @@
       changed_when: true
       when: destroy_facts.has_supervisor
 
-    # The data goes first, because without its configuration it could not be identified.
     - name: Remove the cluster's data, configuration and programs
-      paxos_files:
-        files: >-
-          {{ (destroy_paths | flatten | select + (destroy_default_paths if destroy_facts.is_default else [])) | absent_files
-             + destroy_parents | select | absent_files(if_empty=true) }}
+      paxos_remove:
+        files: "{{ destroy_files | flatten }}"
+        directories: "{{ destroy_directories }}"
+        spare: ["{{ cluster_secrets_dir }}", "{{ backup_dir | default('') }}"]
       vars:
-        destroy_paths:
-          - "{{ cluster_layout.state_dir }}"
-          - "{{ cluster_layout.monitoring_dir }}"
+        destroy_files:
           - "{{ [cluster_layout.unit_dir] | product(destroy_units + destroy_timers) | map('path_join') }}"
-          - "{{ cluster_layout.runtime_unit_dir and cluster_layout.runtime_unit_dir ~ '/' ~ cluster_layout.units.paxosnode ~ '.d' }}"
           - "{{ destroy_facts.linked }}"
-          - "{{ [cluster_layout.install_dir] | product(destroy_facts.programs.releases + ['current', 'paxos-programs']) | map('path_join') }}"
-          - "{{ destroy_packaged_metrics if destroy_facts.is_root and destroy_facts.package_owners.node_exporter in ['', destroy_name] else [] }}"
-          - "{{ cluster_layout.run_dir }}"
-          - "{{ cluster_layout.startup_dir }}"
-          - "{{ cluster_layout.node_dir }}"
-          - "{{ cluster_layout.client_dir }}"
-          - "{{ cluster_layout.base_dir }}"
-        destroy_name: "{{ cluster_name | default('lab') | string }}"
+          - "{{ cluster_layout.state_dir }}/restoring.jsonl"
+          - "{{ destroy_packaged_metrics if destroy_facts.is_root and destroy_facts.package_owners.node_exporter in ['', cluster_name | string] else [] }}"
+          - "{{ ['/etc/paxos-twisted', '/etc/profile.d/paxos-twisted.sh'] if destroy_facts.is_default and destroy_facts.client_config else [] }}"
         destroy_packaged_metrics: [/var/lib/prometheus/node-exporter/paxos_backup.prom, /var/lib/prometheus/node-exporter/paxos_backup_verify.prom]
-        destroy_default_paths: [/etc/paxos-twisted, /etc/profile.d/paxos-twisted.sh]
-        destroy_parents:
-          - "{{ cluster_layout.install_dir }}"
-          - "{{ cluster_layout.base_dir | dirname }}"
+      register: destroy_removal
 
+    # Other hosts may share this directory.
+    - name: Remove the cluster's directory if it is empty
+      paxos_files:
+        files: "{{ [cluster_layout.base_dir | dirname] | absent_files(if_empty=true) }}"
+      when: not destroy_facts.is_root
+
+    # An account stays as long as its home does. Otherwise, the next account to get its ID would own the files that were kept.
     - name: Remove the service accounts
       ansible.builtin.user:
-        name: "{{ item }}"
+        name: "{{ item.name }}"
         state: absent
-      loop: ["{{ cluster_layout.node_account }}", "{{ cluster_layout.monitoring_account }}"]
-      when: destroy_facts.is_root and item != paxosnode_user | default('') # an account that the inventory names may have other uses
+      loop:
+        - {name: "{{ cluster_layout.node_account }}", home: "{{ cluster_layout.state_dir }}"}
+        - {name: "{{ cluster_layout.monitoring_account }}", home: "{{ cluster_layout.monitoring_dir }}"}
+      loop_control:
+        label: "{{ item.name }}"
+      when:
+        - destroy_facts.is_root and item.name != paxosnode_user | default('') # an account that the inventory names may have other uses
+        - destroy_removal.kept | select('match', item.home | regex_escape) | list | length == 0
 
     - name: Reload systemd
       ansible.builtin.command:
@@ -139,25 +185,51 @@
         tasks_from: destroy
       when: inventory_hostname in groups['monitoring']
 
-- name: Remove the certificates
+- name: Update the controller
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
   vars:
     destroy_found: "{{ ansible_play_hosts | map('extract', hostvars, ['cluster_machine', 'facts', 'cluster']) | select | length > 0 }}"
+    destroy_is_complete: "{{ ansible_limit is not defined and groups['paxosnodes'] is subset(ansible_play_hosts) }}"
+    destroy_remaining_hosts: "{{ groups | own_hosts | reject('in', ansible_play_hosts) }}"
   tasks:
-    - name: Keep the certificates of a cluster that was not found
-      ansible.builtin.debug:
-        msg: |-
-          No host had cluster {{ cluster_name | default('lab') }}, so the certificates in cluster_cert_dir were kept.
-          If it is still running, set cluster_name and cluster_user_root as they were at deployment.
-      when: not destroy_found
+    # A cluster that still runs somewhere cannot be maintained without its secrets.
+    - name: Decide whether the secrets are still needed
+      ansible.builtin.set_fact:
+        destroy_obstacle: >-
+          {{ 'the cluster may still be on ' ~ destroy_remaining_hosts | join(', ') if destroy_remaining_hosts
+             else 'cluster ' ~ destroy_other_users | first ~ ' uses them' if destroy_other_users
+             else 'the cluster was deployed, but not found. If it is gone, run this playbook again'
+             if not destroy_found and cluster_deployment_record is exists else '' }}
+      vars:
+        destroy_records: "{{ query('ansible.builtin.fileglob', cluster_secrets_dir ~ '/deployed-*.json') | map('basename') }}"
+        # The playbooks of 0.6.0 wrote no record.
+        destroy_configured: >-
+          {{ [(lookup('ansible.builtin.file', cluster_controller_config) | from_yaml or {}).cluster | default('')]
+             if not destroy_found and cluster_controller_config is file else [] }}
+        destroy_other_users: >-
+          {{ (destroy_records | map('regex_replace', '^deployed-|.json$', '') + destroy_configured) | select | reject('eq', cluster_name | string) }}
+      when: destroy_secrets | default(false) | bool
       run_once: true
 
-    - name: Remove the certificates from the controller
-      ansible.builtin.include_role:
+    - name: Forget the deployment
+      paxos_remove:
+        files: ["{{ cluster_deployment_record }}"]
+        directories: []
+      delegate_to: localhost
+      vars:
+        ansible_connection: paxos_controller
+      when: destroy_is_complete
+      run_once: true
+
+    - name: Tidy the controller's secrets
+      ansible.builtin.import_role:
         name: cluster
         tasks_from: remove_certificates
-      when:
-        - destroy_found
-        - groups['paxosnodes'] is subset(ansible_play_hosts) # nodes that were skipped or failed still need them
+      vars:
+        cluster_keeps_secrets: "{{ not destroy_secrets | default(false) | bool or destroy_obstacle | length > 0 }}"
+
+    - name: Say what was kept
+      ansible.builtin.debug:
+        msg: "{{ lookup('ansible.builtin.template', 'destroy_summary.txt.j2') | trim }}"
       run_once: true

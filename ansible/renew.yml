@@ -89,6 +89,18 @@
         name: paxosnode
         tasks_from: renew
 
+- name: Update the CA that the node exporters trust
+  hosts: paxosnodes:clients:monitoring
+  gather_facts: false
+  become: true
+  tags: [monitoring]
+  tasks:
+    - name: Install the CA's certificate
+      ansible.builtin.include_role:
+        name: node_exporter
+        tasks_from: certificate
+      when: "'paxos-node-exporter' in cluster_machine.facts.units or cluster_machine.facts.package_owners.node_exporter == cluster_name | string"
+
 - name: Install the Prometheus certificate
   hosts: monitoring
   gather_facts: false

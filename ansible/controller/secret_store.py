@@ -78,6 +78,8 @@ class SecretStore:
                 self.locked.append(path.name)
 
     def _decrypt(self, data: bytes) -> tuple[bytes, Encryption] | None:
+        if not is_encrypted(data):  # A marker may be damaged.
+            return None
         try:
             plaintext, _, secret = self._vault.decrypt_and_get_vault_id(data)
         except AnsibleError:
@@ -143,6 +145,10 @@ class SecretStore:
         return None
 
     def _require_decryptable(self, data: bytes, problem: str) -> Encryption:
+        if len(data.splitlines()) == 1 and is_encrypted(data) and self._vault.secrets:
+            # This marker was written without the password, so only the vault ID can select one.
+            vault_id = parse_vaulttext_envelope(data)[3]
+            return Encryption(dict(self._vault.secrets).get(vault_id, self._vault.secrets[0][1]), vault_id)
         if not (decrypted := self._decrypt(data)):
             raise IdentityError(problem)
         return decrypted[1]
@@ -169,21 +175,19 @@ class SecretStore:
         """Write the markers that are missing, or that have another password than their secrets, and return them."""
         markers = []
         # With a random salt, two operators who write the same marker would get a conflict in Git.
-        salt = hashlib.sha256(self.contents.get("ca.crt", b"")).digest() if "ca.crt" in self.contents else None
+        salt = hashlib.sha256(self.contents["ca.crt"]).digest() if "ca.crt" in self.contents else None
         for kind in Kind:
             marker = self.directory / MARKER_DIR / kind
-            if not (encryption := self._find_own_encryption(kind)):
-                continue
-            if marker.exists() and self._decrypt(marker.read_bytes()) == (MARKER_TEXT, encryption):
+            if encryption := self._find_own_encryption(kind):
+                if marker.exists() and self._decrypt(marker.read_bytes()) == (MARKER_TEXT, encryption):
+                    continue
+                data = self._vault.encrypt(MARKER_TEXT, encryption.secret, encryption.vault_id, salt=salt)
+            elif not marker.exists() and (locked := [name for name in self._list(kind) if name in self.locked]):
+                data = self.contents[locked[0]].splitlines(keepends=True)[0]  # Only the header, with the vault ID.
+            else:
                 continue
             markers.append(marker)
             if not is_dry_run:
                 marker.parent.mkdir(exist_ok=True)
-                data = self._vault.encrypt(MARKER_TEXT, encryption.secret, encryption.vault_id, salt=salt)
                 write_atomically(marker, data, 0o644)
         return markers
-
-    def list_unmarked(self) -> list[str]:
-        """Return the secrets that have no marker, and for which there is no password to write one."""
-        kinds = [kind for kind in Kind if not (self.directory / MARKER_DIR / kind).exists()]
-        return [name for name in self.locked if Kind.of(name) in kinds]

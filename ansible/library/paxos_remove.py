@@ -20,10 +20,14 @@ module: paxos_remove
 short_description: Remove the files that match patterns, and the directories that become empty
 description:
   - Below each of the directories, no symbolic link is followed.
-  - Backups and exports, which end with C(.backup) and C(.jsonl), are never removed.
+  - No pattern matches a backup or an export, which ends with C(.backup) or C(.jsonl).
   - An emptied mount point is returned to root.
   - The result lists the entries that remain in C(kept).
 options:
+  files:
+    description: The absolute paths of files and links to remove first. A directory with such a path is kept.
+    type: list
+    elements: str
   directories:
     description: The directories, in the order in which they are processed. They need not exist.
     type: list
@@ -67,6 +71,16 @@ class Remover:
         self.is_changed = False
         self._spared = {os.path.realpath(path) for path in spared}
         self._is_dry_run = is_dry_run
+
+    def remove_file(self, path: str) -> list[str]:
+        """Remove a file or a link. Return its path if it is a directory, and so remains."""
+        if os.path.isdir(path) and not os.path.islink(path):
+            return [path]
+        if os.path.lexists(path):
+            self.is_changed = True
+            if not self._is_dry_run:
+                os.unlink(path)
+        return []
 
     def clear(self, path: str, files: list[str]) -> list[str]:
         """Remove the matching files in a directory, and itself if it is then empty. Return the entries that remain."""
@@ -140,23 +154,26 @@ class Remover:
 def main() -> None:
     """Run the module."""
     options = {
+        "files": {"type": "list", "elements": "str", "default": []},
         "directories": {"type": "list", "elements": "dict", "options": DIRECTORY_OPTIONS, "required": True},
         "spare": {"type": "list", "elements": "path", "default": []},
     }
     module = AnsibleModule(options, supports_check_mode=True)
     directories = [directory for directory in module.params["directories"] if directory["path"]]
+    roots = {directory["path"] for directory in directories}
+    if relative := [path for path in (*module.params["files"], *roots) if not os.path.isabs(path)]:
+        module.fail_json(msg=f"{relative[0]!r} is not an absolute path")
     remover = Remover(list(filter(None, module.params["spare"])), is_dry_run=module.check_mode)
     kept: list[str] = []
-    for directory in directories:
-        if not os.path.isabs(directory["path"]):
-            module.fail_json(msg=f"{directory['path']!r} is not an absolute path", changed=remover.is_changed)
-        try:
-            remaining = remover.clear(directory["path"], directory["files"])
-        except OSError as error:
-            module.fail_json(msg=f"{directory['path']}: {error}", changed=remover.is_changed)
-        # A directory that has its own entry has already reported its contents.
-        others = {other["path"] for other in directories if other is not directory}
-        kept += [path for path in remaining if path not in others]
+    try:
+        for path in module.params["files"]:
+            kept += remover.remove_file(path)
+        for directory in directories:
+            path = directory["path"]
+            # A directory that is listed itself reports its own contents.
+            kept += [entry for entry in remover.clear(path, directory["files"]) if entry == path or entry not in roots]
+    except OSError as error:
+        module.fail_json(msg=f"{path}: {error}", changed=remover.is_changed)
     module.exit_json(changed=remover.is_changed, kept=kept)
 
 

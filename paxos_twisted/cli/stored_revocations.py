@@ -13,7 +13,7 @@ from typing import Final
 from paxos_twisted.admin.admin_client import AdminClient, NodeError
 from paxos_twisted.cli.revocations import find_revocations, find_user_changes, load_users
 from paxos_twisted.common.address import parse_address
-from paxos_twisted.common.principal import OPERATOR
+from paxos_twisted.common.principal import NODE, OPERATOR
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.security.cutoffs import Cutoff, format_cutoffs, merge_cutoffs
 from paxos_twisted.security.identity import Identity, IdentityError, get_node_cert_path
@@ -42,7 +42,8 @@ def read_from_store(store: RecoveryResult) -> dict[str, Cutoff]:
     changes += [change for _, change in find_revocations(store.records)]
     for change in changes:
         if change.kind == "revoke" or (change.kind == "delete" and change.name != OPERATOR):
-            cutoff = Cutoff(change.time_ms, change.issued_ms, change.kind == "delete")
+            is_deleted = change.kind == "delete" or change.name.startswith(f"{NODE}-")  # As in `UserTable`.
+            cutoff = Cutoff(change.time_ms, change.issued_ms, is_deleted)
             earlier = cutoffs.get(change.name, cutoff)
             if change.name == OPERATOR:  # As in `UserTable`, so that a wrong clock cannot lock the operator out.
                 earlier = earlier._replace(until_ms=0)

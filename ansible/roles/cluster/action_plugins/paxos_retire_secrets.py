@@ -55,7 +55,7 @@ def list_own_files(store: SecretStore, services: list[str]) -> list[str]:
     Raises:
         IdentityError: A file that tells cannot be decrypted or parsed.
     """
-    store.require_unlocked(["ca.crt", ISSUE_LOG_FILE, GRAFANA_PASSWORD_FILE, *store.list_unmarked()])
+    store.require_unlocked(["ca.crt", ISSUE_LOG_FILE, GRAFANA_PASSWORD_FILE])
     issued = {line.partition(" ")[0] for line in store.contents.get(ISSUE_LOG_FILE, b"").decode().splitlines()}
     owners = [name for name in sorted(issued) if name.startswith(f"{NODE}-") or name in (*BUILT_IN_USERS, *services)]
     names = [f"{owner}.{suffix}" for owner in owners for suffix in ("key", "crt")]

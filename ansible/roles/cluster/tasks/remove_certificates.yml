@@ -7,4 +7,5 @@
     remove: "{{ not cluster_keeps_secrets | default(false) }}"
     services: "{{ cluster_services }}"
   register: cluster_retired_secrets
+  changed_when: cluster_retired_secrets is changed and not cluster_only_lists_secrets | default(false)
   run_once: true

@@ -42,7 +42,7 @@
     - name: Record which nodes were read
       ansible.builtin.set_fact:
         cluster_revocations:
-          read: "{{ cluster_readings | selectattr('cluster_reading.rc', 'eq', 0) | map(attribute='inventory_hostname') }}"
+          read: "{{ cluster_readings | selectattr('cluster_reading.rc', 'eq', 0) | map(attribute='inventory_hostname') | intersect(groups['paxosnodes']) }}"
           problems: >-
             {{ cluster_failed | map(attribute='inventory_hostname') | zip(cluster_errors) | map('join', ': ') }}
       vars:
