@@ -1,8 +1,16 @@
 ---
-# Collect logs, metrics, status and configuration from all hosts into one archive on the controller. The archive includes no
-# key files or data directories. See "What is safe to share" in docs/security.md.
+# Collect everything that a bug report needs into one archive on the controller, or print the end of the nodes' log. This
+# playbook changes nothing on the hosts, and works while hosts or nodes are down. See "What is safe to share" in
+# docs/security.md.
 #
-#   ansible-playbook ansible/collect.yml -e collect_since=-1h
+#   ansible-playbook ansible/collect.yml
+#   ansible-playbook ansible/collect.yml -e collect_tail=50 --limit node2
+#
+#   collect_since       The start of the logs, such as -30min or 2027-01-09T14:30. The default is -2h for an archive.
+#   collect_tail        Print this many lines of the nodes' log instead of writing an archive.
+#   collect_log_mb      The size of each log on a host, above which its oldest entries are left out. The default is 20.
+#   collect_recording   Whether to include the flight recording, which contains application data. The default is true.
+#   collect_to          The archive's path, without .tar.gz.
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -13,14 +21,16 @@
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
   become: true
+  environment:
+    TMPDIR: /dev/shm # Ansible unpacks each module into a temporary directory, and the disks may be full.
   vars:
-    collect_since: -2h
-    collect_archive: "{{ cluster_layout.run_dir | default('') }}/collect.tar.gz"
-    collect_to: "{{ playbook_dir | dirname }}/reports/collect-{{ now(utc=true, fmt='%Y%m%dT%H%M%SZ') }}"
+    collect_lines: "{{ collect_tail | default(0) | int }}"
   tasks:
-    - name: Set the output directory
+    - name: Read the options
       ansible.builtin.set_fact:
-        collect_dir: "{{ collect_to }}"
+        collect_started_s: "{{ now().timestamp() }}"
+        collect_age_s: "{{ 0 if collect_lines and collect_since is not defined else collect_since | default('-2h') | age_seconds('collect_since') }}"
+        collect_archive: "{{ collect_to | default(playbook_dir | dirname ~ '/reports/collect-' ~ now(utc=true, fmt='%Y%m%dT%H%M%SZ')) }}.tar.gz"
       run_once: true
 
     - name: Gather host facts
@@ -28,91 +38,75 @@
         name: cluster
         tasks_from: facts
 
-    - name: Create the diagnostics archive on the host
-      ansible.builtin.script:
-        cmd: files/collect.sh {{ collect_since | quote }} {{ collect_archive | quote }}
-      environment:
-        CONTROL: "{{ cluster_layout.control | join(' ') }}"
-        JOURNAL: "{{ cluster_layout.journal | join(' ') }}"
-        UNITS: >-
-          {{ (cluster_machine.facts.units | map('extract', cluster_layout.units) + (['prometheus*', 'grafana*'] if cluster_machine.facts.is_root else []))
-             | join(' ') }}
-        UNIT_FILE: "{{ cluster_layout.unit_dir }}/{{ cluster_layout.units.paxosnode }}"
-        INSTALL_DIR: "{{ cluster_layout.install_dir }}"
-        NODE_DIR: "{{ cluster_layout.node_dir }}"
-        CLIENT_DIR: "{{ cluster_layout.client_dir }}"
-        DATA_DIR: "{{ cluster_layout.state_dir }}/data"
-        PROMETHEUS_PORT: "{{ cluster_inventory_hosts[inventory_hostname].prometheus_port if inventory_hostname in groups['monitoring'] else '' }}"
+    - name: Read the host's logs and state
+      paxos_diagnostics:
+        layout: "{{ cluster_layout }}"
+        parts: "{{ (['node_log'] if 'paxosnodes' in group_names else []) + ([] if collect_lines else ['other_logs', 'host']) }}"
+        age_s: "{{ collect_age_s }}"
+        log_bytes: "{{ (collect_log_mb | default(20) | float * 1000000) | int }}"
+        prometheus_port: "{{ cluster_inventory_hosts[inventory_hostname].prometheus_port | string if 'monitoring' in group_names else '' }}"
       when: cluster_machine.facts is defined
-      register: collect_result
-      changed_when: false
+      register: collect_host
+      no_log: true # The result is not redacted yet.
+      timeout: 600
       ignore_unreachable: true
-      failed_when: false
+      ignore_errors: true
 
-    - name: Create the output directory
-      ansible.builtin.file:
-        path: "{{ collect_dir }}"
-        state: directory
-        mode: "0700"
-      delegate_to: localhost
+    # In a partition, some hosts reach more nodes than others.
+    - name: Query the nodes from the host that reaches the most
+      paxos_diagnostics:
+        layout: "{{ cluster_layout }}"
+        parts: "{{ ['cluster'] + (['recording'] if collect_recording | default(true) | bool else []) }}"
+        node_ids: "{{ groups['paxosnodes'] | map('extract', hostvars) | selectattr('paxosnode_id', 'defined') | map(attribute='paxosnode_id') | map('string') }}"
       vars:
-        ansible_connection: paxos_controller
-      run_once: true
-
-    - name: Fetch the host's archive
-      ansible.builtin.fetch:
-        src: "{{ collect_archive }}"
-        dest: "{{ collect_dir }}/{{ inventory_hostname }}.tar.gz"
-        flat: true
-      when: cluster_machine.facts is defined
+        collect_gateway: >-
+          {{ ansible_play_hosts | map('extract', hostvars) | selectattr('collect_host.responding_nodes', 'defined')
+             | selectattr('collect_host.responding_nodes', '>=', 0) | sort(attribute='collect_host.responding_nodes', reverse=true)
+             | map(attribute='inventory_hostname') | first | default('') }}
+      when: inventory_hostname == collect_gateway
+      register: collect_cluster
+      no_log: true
+      timeout: 600
       ignore_unreachable: true
-      failed_when: false
-      changed_when: false
+      ignore_errors: true
 
-    - name: Remove the archive from the host
-      ansible.builtin.file:
-        path: "{{ collect_archive }}"
-        state: absent
-      when: cluster_machine.facts is defined
-      ignore_unreachable: true
-      changed_when: false
-
-    - name: Combine the archives
-      ansible.builtin.command:
-        argv:
-          - tar
-          - --create
-          - --gzip
-          - --file={{ collect_dir }}.tar.gz
-          - --directory={{ collect_dir | dirname }}
-          - "{{ collect_dir | basename }}"
-      changed_when: false
+    - name: Merge the logs and remove credentials
+      paxos_bug_report:
+        hosts: >-
+          {% set hosts = {} %}
+          {%- for host in ansible_play_hosts_all %}
+          {%- set machine = hostvars[host].cluster_machine | default({}) %}
+          {%- set result = hostvars[host].collect_host | default({}) %}
+          {%- set _ = hosts.update({host: {'result': result, 'version': machine.facts.programs.source.version} if result.logs is defined
+                                          else {'error': result.msg | default(machine.msg) | default('') | unreachable_reason}}) %}
+          {%- endfor %}{{ hosts }}
+        cluster: >-
+          {{ ansible_play_hosts_all | map('extract', hostvars) | selectattr('collect_cluster.files', 'defined')
+             | map(attribute='collect_cluster') | first | default({}) }}
+        started_s: "{{ collect_started_s }}"
+        archive: "{{ collect_archive }}"
+        tail: "{{ collect_lines }}"
+      register: collect_report
       delegate_to: localhost
       vars:
         ansible_connection: paxos_controller
       run_once: true
 
-    - name: Restrict the archive to its owner
-      ansible.builtin.file:
-        path: "{{ collect_dir }}.tar.gz"
-        mode: "0600"
-      when: not ansible_check_mode
-      delegate_to: localhost
-      vars:
-        ansible_connection: paxos_controller
-      run_once: true
-
-    - name: Remove the per-host archives
-      ansible.builtin.file:
-        path: "{{ collect_dir }}"
-        state: absent
-      changed_when: false
-      delegate_to: localhost
-      vars:
-        ansible_connection: paxos_controller
-      run_once: true
-
-    - name: Print the archive path
+    - name: Print the result
       ansible.builtin.debug:
-        msg: "{{ collect_dir }}.tar.gz"
+        msg: |-
+          {% if collect_lines %}
+          {{ collect_report.log }}
+          {% elif ansible_check_mode %}
+          No archive is written in check mode.
+          {% else %}
+          Archive: {{ collect_report.path }}
+          Review it before you share it. Its README.txt says which files can contain application data.
+          {% endif %}
+          {% if collect_report.problems %}
+          Missing or incomplete:
+          {% for problem in collect_report.problems %}
+          - {{ problem }}
+          {% endfor %}
+          {% endif %}
       run_once: true

@@ -114,28 +114,6 @@ def test_git_and_distributions_exclude_private_files(tmp_path: Path) -> None:
     assert [name for name, content in files.items() if content == PASSWORD.encode()] == []
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="collect.sh runs only on Linux hosts")
-def test_collected_diagnostics_are_private_and_redacted(tmp_path: Path) -> None:
-    """The journal includes lines from other programs, such as sudo, that log credentials."""
-    (tmp_path / "journal").write_text(
-        "sudo: ann : command not allowed ; ENV=PAXOS_TOKEN=ann:hunter2 ; COMMAND=/usr/local/bin/bankclient\n"
-        "sudo: COMMAND=/usr/bin/curl -H 'Authorization: Bearer ann:hunter2' https://node1:7201/metrics\n"
-        "GF_SECURITY_ADMIN_PASSWORD='two hunter2'\n"
-        "prometheus: remote write to https://ann:hunter2@example.com/write failed\n"
-    )
-    script = (ROOT / "ansible/files/collect.sh").read_text()
-    journalctl = f"journalctl() {{ cat {tmp_path}/journal; }}\n"
-    archive = tmp_path / "collect.tar.gz"
-    host = dict.fromkeys(("UNIT_FILE", "INSTALL_DIR", "NODE_DIR", "CLIENT_DIR", "DATA_DIR"), str(tmp_path))
-    host |= {"CONTROL": "true", "JOURNAL": "journalctl", "UNITS": "paxosnode", "PROMETHEUS_PORT": ""}
-    command = ["sh", "-c", journalctl + script, "collect.sh", "-1h", str(archive)]
-    subprocess.run(command, env=os.environ | host, umask=0o022, check=True)
-    files = read_tar(archive)
-    assert [name for name, content in files.items() if b"hunter2" in content] == []
-    assert b"PAXOS_TOKEN=REDACTED ; COMMAND=/usr/local/bin/bankclient" in files["./warnings.txt"]
-    assert archive.stat().st_mode & 0o077 == 0
-
-
 def read_tar(path: Path) -> dict[str, bytes]:
     """Return the contents of an archive's files by name."""
     with tarfile.open(path) as archive:

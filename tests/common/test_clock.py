@@ -18,6 +18,9 @@ SOURCE_DIRS = ("paxos_twisted", "client", "lab", "ansible", "benchmarks", "grafa
 ALLOWED_USES = {
     ("client/paxos_twisted_client/etcd/periods.py", "time.time_ns"): "assigns a job to its period, as cron does",
     ("ansible/filter_plugins/rollback.py", "time.gmtime"): "displays the dates of certificates and commits",
+    ("ansible/filter_plugins/durations.py", "time.time"): "the age of a date that an operator gives",
+    ("ansible/library/paxos_diagnostics.py", "time.time"): "selects log entries by their timestamps",
+    ("ansible/action_plugins/paxos_bug_report.py", "time.time"): "compares the clocks of the hosts",
     ("lab/paxos_twisted_lab/simulator/checks/determinism.py", "time.ctime"): "detects calls by applications",
     ("lab/paxos_twisted_lab/simulator/checks/determinism.py", "time.gmtime"): "detects calls by applications",
     ("paxos_twisted/common/clock.py", "time.time_ns"): "converts monotonic timestamps",
