@@ -57,7 +57,8 @@
       paxos_diagnostics:
         layout: "{{ cluster_layout }}"
         parts: "{{ ['cluster'] + (['recording'] if collect_recording | default(true) | bool else []) }}"
-        node_ids: "{{ groups['paxosnodes'] | map('extract', hostvars) | selectattr('paxosnode_id', 'defined') | map(attribute='paxosnode_id') | map('string') }}"
+        node_ids: >-
+          {{ groups['paxosnodes'] | map('extract', hostvars) | selectattr('paxosnode_id', 'defined') | map(attribute='paxosnode_id') | map('string') }}
       vars:
         collect_gateway: >-
           {{ ansible_play_hosts | map('extract', hostvars) | selectattr('collect_host.responding_nodes', 'defined')
