@@ -9,8 +9,11 @@ from urllib.parse import urlsplit
 CONNECT_TIMEOUT_S = 2.5
 """Connection timeout, which allows for one lost SYN."""
 
-SERVICES = ("grafana", "prometheus")
-"""The services that get the first local ports. Two ports for each node follow."""
+SERVICES = ("grafana", "prometheus", "alertmanager")
+"""The services that get the first local ports. Two ports for each node follow.
+
+The links that these services generate depend on this order.
+"""
 
 
 def plan_tunnel(

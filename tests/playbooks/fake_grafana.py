@@ -24,7 +24,7 @@ from wsgiref.simple_server import make_server
 
 DATA = Path(os.environ.get("GF_PATHS_DATA", "/var/lib/grafana"))
 DATABASE = DATA / "grafana.db"
-DATA_SOURCES = DATA / "data-sources.json"
+DATA_SOURCES = DATA / "grafana.db-sources"
 PLUGINS = Path(os.environ.get("GF_PATHS_PLUGINS", DATA / "plugins"))
 PROVISIONING = Path(os.environ.get("GF_PATHS_PROVISIONING", "/etc/grafana/provisioning"))
 PORT = int(os.environ.get("GF_SERVER_HTTP_PORT", "3000"))

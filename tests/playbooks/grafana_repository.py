@@ -1,4 +1,4 @@
-"""A signed apt repository that serves `fake_grafana.py` as the `grafana` package."""
+"""A signed apt repository that serves `fake_grafana.py` as versions 12 and 13 of the `grafana` package."""
 
 import subprocess
 import tempfile
@@ -27,12 +27,17 @@ trap 'gpgconf --kill gpg-agent' EXIT
 gpg --batch --passphrase '' --quick-generate-key tests ed25519
 gpg --armor --export > gpg.key
 chmod -R 755 package
-dpkg-deb --build package grafana.deb
 digest() { sha256sum "$1" | cut -d' ' -f1; }
 index=main/binary-$(dpkg --print-architecture)/Packages
-install -D package/DEBIAN/control dists/stable/$index
-printf 'Filename: grafana.deb\nSize: %s\nSHA256: %s\n' $(wc -c < grafana.deb) $(digest grafana.deb) \
-    >> dists/stable/$index
+mkdir -p dists/stable/$(dirname $index)
+publish() {
+    dpkg-deb --build package $1
+    cat package/DEBIAN/control >> dists/stable/$index
+    printf 'Filename: %s\nSize: %s\nSHA256: %s\n\n' $1 $(wc -c < $1) $(digest $1) >> dists/stable/$index
+}
+publish grafana.deb
+sed -i 's/^Version: .*/Version: 13.0.0/' package/DEBIAN/control
+publish grafana-13.deb
 cd dists/stable
 printf 'Suite: stable\nDate: %s\nSHA256:\n %s %s %s\n' "$(date -Ru)" $(digest $index) $(wc -c < $index) $index \
     | gpg --clearsign > InRelease

@@ -59,7 +59,7 @@ def test_archive_is_verified_against_its_own_checksum_file(tmp_path: Path, listi
 
 
 @pytest.mark.parametrize(
-    ("loopback", "prometheus", "grafana"), [("true", "127.0.0.1", "127.0.0.1"), ("false", "0.0.0.0", "127.0.0.2")]
+    ("loopback", "prometheus", "grafana"), [("true", "127.0.0.1", "127.0.0.1"), ("false", "127.0.0.1", "127.0.0.2")]
 )
 def test_one_variable_selects_loopback(tmp_path: Path, loopback: str, prometheus: str, grafana: str) -> None:
     """The failover test's link must lead to the address on which Grafana listens."""

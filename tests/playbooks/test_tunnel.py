@@ -7,7 +7,7 @@ from tests.playbooks.test_inventory_checks import ANSIBLE, load_module
 tunnel = load_module(ANSIBLE / "filter_plugins" / "tunnel.py")
 
 NODES = [{"id": 1, "address": "a:1", "http": "a:2"}, {"id": 2, "address": "[fd00::2]:1", "http": "[fd00::2]:2"}]
-FORWARDS = ["102:a:1", "103:a:2", "104:[fd00::2]:1", "105:[fd00::2]:2"]
+FORWARDS = ["103:a:1", "104:a:2", "105:[fd00::2]:1", "106:[fd00::2]:2"]
 
 
 @pytest.mark.parametrize(

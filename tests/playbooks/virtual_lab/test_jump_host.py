@@ -4,11 +4,13 @@ The student's login shell is tcsh, its startup file prints text, and all machine
 The lab's monitor is the jump host, and is not in the inventory.
 """
 
+import base64
 import json
 import re
 import shlex
 import socket
 import subprocess
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -98,9 +100,19 @@ def summary(carol: Group) -> str:
         return carol.play("deploy")
 
 
-def fetch_json(url: str) -> Any:
+def fetch_json(url: str | urllib.request.Request) -> Any:
     with urllib.request.urlopen(url, timeout=60) as response:
         return json.load(response)
+
+
+def assert_printed_login_is_required(run: Run, summary: str, grafana_url: str) -> None:
+    with pytest.raises(urllib.error.HTTPError, match="401") as refusal:
+        fetch_json(f"{grafana_url}/api/search")
+    refusal.value.close()
+    (command,) = re.findall(r"Log in as admin. To see the password, run: (.*)", summary)
+    login = base64.b64encode(f"admin:{run('sh', '-c', command).strip()}".encode()).decode()
+    request = urllib.request.Request(f"{grafana_url}/api/short-urls", headers={"Authorization": f"Basic {login}"})
+    assert fetch_json(request)["url"].startswith(f"{grafana_url}/")
 
 
 def test_monitoring_listens_only_on_loopback(run: Run, summary: str) -> None:
@@ -130,7 +142,7 @@ def test_bank_demonstration_works_through_the_printed_tunnel(run: Run, carol: Gr
             assert output.count("account 7007: balance 150") == 4
             assert "redirected to node 3" in output
             assert f"Dashboard: {printed['Grafana']}/d/" in output
-            fetch_json(f"{printed['Grafana']}/api/health")
+            assert_printed_login_is_required(run, summary, printed["Grafana"])
             benchmark, failover_test = count_requests()
             assert benchmark > 0 and failover_test >= 1500
             run("sh", "-c", f"{printed['Benchmark']} -n 10")

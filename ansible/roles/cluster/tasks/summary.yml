@@ -11,9 +11,13 @@
     cluster_tunnel: "{{ cluster_inventory_nodes | plan_tunnel(cluster_urls, cluster_tunnel_port | int, cluster_running_ids) }}"
   vars:
     cluster_running_ids: "{{ (cluster_compared.stdout | from_json).nodes.values() | selectattr('node', 'defined') | map(attribute='node') }}"
+    cluster_prometheus: "{{ hostvars[cluster_gateway].prometheus_deployed | default({'url': ''}) }}"
+    # An Alertmanager that notifies nobody is no reason for a tunnel, but joins the one that Prometheus needs.
+    cluster_needs_alertmanager: "{{ cluster_prometheus.has_webhook | default(false) or '//127.0.0.1:' in cluster_prometheus.url }}"
     cluster_urls: >-
       {{ {'grafana': hostvars[cluster_gateway].grafana_deployed.url | default(''),
-          'prometheus': hostvars[cluster_gateway].prometheus_deployed.url | default('')}
+          'prometheus': cluster_prometheus.url,
+          'alertmanager': cluster_prometheus.alertmanager_url | default('') if cluster_needs_alertmanager else ''}
          if cluster_logins.results[-1].command else {} }}
   run_once: true
 
