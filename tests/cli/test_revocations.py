@@ -1,6 +1,7 @@
 """Tests that every kind of recovery keeps the revocations that it can find."""
 
 import gzip
+import math
 from pathlib import Path
 
 import msgspec
@@ -9,12 +10,16 @@ from click.testing import CliRunner
 
 from paxos_twisted.cli import main
 from paxos_twisted.cli.force_new_cluster import _replay_as_decided, read_surviving_state
+from paxos_twisted.cli.stored_revocations import _read_store, read_from_store
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.principal import NODE, USER, AuthenticationError, Principal
 from paxos_twisted.config.config import load, make_config
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.records import VoteRecord
 from paxos_twisted.protocol.command import UserChange
+from paxos_twisted.security.ca import issue_certificates
+from paxos_twisted.security.cutoffs import Cutoff, format_cutoffs, parse_cutoffs
+from paxos_twisted.security.identity import Certificate, Identity
 from paxos_twisted.storage.backup import BackupHeader, stream_backup
 from paxos_twisted.storage.verify import open_log, verify_store
 from tests.storage.test_archive import START_MS, FakeNode, corrupt_file
@@ -189,3 +194,70 @@ def test_forced_recovery_keeps_the_revocations_after_a_gap(config):
     assert (surviving.state.applied, surviving.kept_revocations) == (4, ["the credentials of ann stay revoked"])
     rows = [(user.name, user.revoked_until_ms) for user in surviving.state.users.table.values() if user.permissions]
     assert rows == [("ann", REVOKED_MS), ("bob", 0), ("eve", 0)]
+
+
+def test_stopped_node_yields_the_revocations_of_its_snapshot_and_its_log(config):
+    node = NodeWithUsers()
+    node.revoke_all()
+    node.save(Path("a.backup"))
+    paxosctl("restore", "a.backup", "all")
+    store = _read_store(config.node(1).data_dir)
+    changes = [
+        UserChange("a", REVOKED_MS + 1, "delete", "ann"),
+        UserChange("b", REVOKED_MS + 1, "delete", "operator"),  # The cluster refuses this one.
+        UserChange("c", REVOKED_MS - 1, "revoke", "operator"),  # This one corrects a fast clock.
+    ]
+    store.records.extend(VoteRecord(1001, 20 + i, 1, msgspec.msgpack.encode(c), 2) for i, c in enumerate(changes))
+    assert format_cutoffs(read_from_store(store)).splitlines() == [
+        f"ann deleted {REVOKED_MS + 1}",
+        f"bob deleted {REVOKED_MS}",
+        f"eve revoked {REVOKED_MS}",
+        f"node-4 deleted {REVOKED_MS}",
+        f"operator revoked {REVOKED_MS - 1} {POSTDATED_MS}",
+    ]
+
+
+@pytest.mark.parametrize("is_later", [True, False])
+def test_restore_applies_the_cutoffs_that_followed_the_start_of_its_cluster(config, is_later):
+    NodeWithUsers().save(Path("a.backup"), incarnation=f"{REVOKED_MS - 1 if is_later else REVOKED_MS + 1}-0")
+    cutoffs = dict.fromkeys(["ann", "eve", "node-4"], Cutoff(REVOKED_MS))
+    cutoffs |= {"bob": Cutoff(REVOKED_MS, is_deleted=True), "operator": Cutoff(REVOKED_MS, (POSTDATED_MS,))}
+    Path("ca.cutoffs").write_text(format_cutoffs(cutoffs))
+    paxosctl("restore", "a.backup", "1", "--revocations", "ca.cutoffs")
+    if is_later:
+        assert_all_revoked(read_users(config))
+    else:
+        assert list(read_users(config).tokens) == [HASH]
+
+
+def test_node_rejects_the_certificates_that_the_ca_has_cut_off():
+    issue_certificates(Path("certs"), "local", {1: []})
+    Path("certs/ca.cutoffs").write_text("operator revoked 10 20\nnode-2 deleted 10\n")
+    identity = Identity(Path("certs/node-1.crt"))
+
+    def verify(subject, issued_ms):
+        uri = f"spiffe://{identity.credentials.principal.cluster}/{subject}"
+        identity.verify(Certificate((uri,), issued_ms << 64, math.inf))
+
+    for subject, issued_ms in ("user/operator", 10), ("user/operator", 20), ("node/2", 9):
+        with pytest.raises(AuthenticationError, match="has been revoked"):
+            verify(subject, issued_ms)
+    for subject, issued_ms in ("user/operator", 11), ("node/2", 11), ("user/2", 9):
+        verify(subject, issued_ms)
+
+
+def test_cutoffs_survive_an_editor_and_a_merge():
+    text = "\ufeffann  deleted 9 \r\n\r\nann revoked 5 7 12"
+    assert parse_cutoffs(text.encode()) == {"ann": Cutoff(9, (12,), is_deleted=True)}
+    with pytest.raises(ValueError, match="at line 2"):
+        parse_cutoffs(b"ann revoked 5\n=======\n")
+
+
+@pytest.mark.parametrize("command", [["issue", "shop"], ["issue", "--new-ca"], ["renew"]])
+def test_certificate_commands_name_the_playbooks_on_a_deployed_host(command):
+    template = Path(__file__).resolve().parents[2] / "ansible/roles/cluster/templates/cluster.yml.j2"
+    Path("cluster.yml").write_text(f"{template.read_text().splitlines()[0]}\n{make_config(1)}")
+    result = CliRunner().invoke(main.cli, ["--config", "cluster.yml", "cert", *command])
+    assert result.exit_code == 1
+    assert "cluster_services" in result.stderr
+    assert not list(Path("certs").iterdir())

@@ -33,7 +33,7 @@ class Controller:
         return f"--vault-id=team@{self.directory}/password"
 
     def read_files(self) -> dict[str, bytes]:
-        return {path.name: path.read_bytes() for path in self.certs.iterdir()}
+        return {path.name: path.read_bytes() for path in self.certs.iterdir() if path.is_file()}
 
     def run_vault(self, command: str, pattern: str) -> None:
         run(find_program("ansible-vault"), command, self.vault_option, *map(str, self.certs.glob(pattern)), code=0)
@@ -148,9 +148,14 @@ def swap_identities(controller: Controller) -> None:
         ),
         (lambda controller: (controller.certs / "ca.revoked").write_text("<<<<<<<"), "ca.revoked is malformed"),
         (lambda controller: (controller.certs / "ca.revoked").write_text("node-2\n"), "revokes node 2"),
+        (lambda controller: (controller.certs / "ca.cutoffs").write_text("<<<<<<<"), "ca.cutoffs is malformed"),
+        (
+            lambda controller: (controller.certs / "ca.cutoffs").write_text(f"operator revoked {1 << 45}\n"),
+            "dated ahead of this machine's clock",
+        ),
         (swap_identities, "node-1.crt identifies node 2"),
     ],
-    ids=["no password", "empty key", "merge conflict", "wrong key", "bad revocations", "revoked", "another node"],
+    ids=["no password", "empty key", "conflict", "wrong key", "bad list", "revoked", "bad cutoffs", "future", "swap"],
 )
 def test_unusable_file_is_refused(controller: Controller, damage: Callable[[Controller], object], message: str) -> None:
     damage(controller)
@@ -159,3 +164,33 @@ def test_unusable_file_is_refused(controller: Controller, damage: Callable[[Cont
     assert message in output
     assert f"secrets are unusable: {controller.certs}/" in output
     assert controller.read_files() == before
+
+
+def test_services_are_issued_and_renewed_until_they_leave_the_list(controller: Controller) -> None:
+    issue_certificates(controller.certs, "lab", {}, ["former"])
+    (controller.certs / "company.crt").write_text("not ours")
+    controller.run_vault("encrypt", "*.key")
+    before = controller.read_files()
+    output = controller.play(controller.vault_option, renew=True, services=[{"name": "shop", "permissions": ["all"]}])
+    after = controller.read_files()
+    assert after["shop.key"].startswith(b"$ANSIBLE_VAULT")
+    assert not (controller.directory / "installed/shop.key").exists()
+    assert [name for name in ("former.crt", "former.key", "company.crt") if after[name] != before[name]] == []
+    assert "unlisted: - former" in output
+    controller.play(controller.vault_option, renew=True, services=["shop"])
+    assert controller.read_files()["shop.crt"] != after["shop.crt"]
+
+
+def test_revoked_certificate_is_replaced(controller: Controller) -> None:
+    issued_ms = load_credentials(controller.certs / "operator.crt").principal.issued_ms
+    (controller.certs / "ca.cutoffs").write_text(f"operator revoked {issued_ms}\n")
+    assert "replaced: - operator.crt " in controller.play()
+    assert load_credentials(controller.certs / "operator.crt").principal.issued_ms > issued_ms
+
+
+def test_new_password_is_refused_while_the_keys_are_locked(controller: Controller) -> None:
+    controller.run_vault("encrypt", "*.key")
+    password_file = controller.certs / "grafana-admin-password"
+    output = controller.play(cluster=None, nodes=[], users=[], password_file=str(password_file), code=2)
+    assert "pass the right password" in output
+    assert not password_file.exists()

@@ -99,7 +99,7 @@ def destroy_and_check(run: Run, node: str) -> None:
     for name, expected in (node, []), ("monitor", unrelated):
         output = run("./paxoslab", "ssh", name, f"{command}; systemctl is-active paxosnode@virtual || true")
         assert output.split() == [*expected, "inactive"]
-    assert not SECRETS.exists()
+    assert (SECRETS / "ca.key").exists() and not list(SECRETS.glob("deployed-*"))
     run(*playbook("check_hosts"))  # The hosts can be used again.
 
 

@@ -195,15 +195,20 @@ def test_address_that_a_host_does_not_have_is_refused(ann: Operator) -> None:
     )
 
 
-def test_second_operator_changes_nothing_and_can_use_the_clients(bob: Operator) -> None:
+def test_second_operator_changes_no_host_and_can_use_the_clients(ann: Operator, bob: Operator) -> None:
     output = bob.play("deploy.yml")
     changed_tasks = re.findall(r"TASK \[(.*)\].*\n(?:ok: .*\n)*changed: ", output)
-    assert changed_tasks == ["cluster : Write the controller's client configuration"]
-    assert "Tunnel:" not in output
+    assert changed_tasks == [
+        "cluster : Check the certificates, and issue those that are missing or expiring",  # It marks the encryption.
+        "cluster : Write the controller's client configuration",
+    ]
+    assert "cannot reach the cluster" not in output
     printed = re.search(r"(?s)Vault:[^\n]*\n(.*?)From here:(.*?paxosctl status)", output)
     assert printed is not None
     assert "leader" in bob.shell(printed[1] + printed[2])
-    assert bob.git("deployment", "status", "--porcelain") == ""
+    assert bob.git("deployment", "status", "--porcelain") == "?? secrets/.encrypted/\n"
+    bob.push()
+    ann.pull()
 
 
 def test_firewall_that_spares_open_connections_is_found(run: Run, bob: Operator) -> None:
@@ -215,8 +220,11 @@ def test_invalid_configuration_is_refused(bob: Operator) -> None:
     bob.assert_is_refused("""deploy.yml -e '{"cluster_timeouts": {"phase2": "soon"}}'""", "timeouts.phase2")
 
 
-def test_old_certificates_are_refused_after_a_renewal(ann: Operator, bob: Operator) -> None:
+def test_old_certificates_are_refused_after_a_renewal(run: Run, ann: Operator, bob: Operator) -> None:
+    filler = "/var/lib/paxosnode-virtual/filler"
+    run("./paxoslab", "ssh", "node3", f"sudo fallocate --length 200M {filler}")  # deploy.yml would refuse this host.
     bob.play("ansible/renew.yml")
+    run("./paxoslab", "ssh", "node3", f"sudo rm {filler}")
     bob.push()
     for command in "deploy.yml", "deploy.yml --limit monitor", "ansible/renew.yml", "failover_test.yml":
         ann.assert_is_refused(command, "operator.crt was issued on", "add -e confirm_older=certificates")
@@ -249,6 +257,13 @@ def test_older_release_is_installed_only_on_request(ann: Operator, bob: Operator
 def test_foreign_host_was_never_contacted(run: Run, bob: Operator) -> None:
     bob.play("ansible/status.yml")
     bob.play("ansible/collect.yml")
-    bob.play("ansible/destroy.yml -e confirm=virtual")
+    run("./paxoslab", "ssh", "monitor", "paxosctl user add eve && paxosctl user delete eve")
+    run("./paxoslab", "ssh", "node1", "sudo touch /var/lib/paxosnode-virtual/data/my.backup")
+    output = bob.play("ansible/destroy.yml -e confirm=virtual")
+    assert re.findall(r"(?m)^ +(/\S+)$", output.partition("Kept on")[2]) == [
+        "/var/lib/paxosnode-virtual/data/my.backup"
+    ]
+    assert (bob.secrets / "ca.cutoffs").read_text().startswith("eve deleted ")
+    assert (bob.secrets / "ca.key").read_text().startswith("$ANSIBLE_VAULT")
     assert "BECOME-SUCCESS" in run("./paxoslab", "ssh", "node2", "sudo journalctl --no-pager")
     assert "BECOME-SUCCESS" not in run("./paxoslab", "ssh", FOREIGN_HOST, "sudo journalctl --no-pager")
