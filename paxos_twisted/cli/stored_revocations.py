@@ -36,7 +36,7 @@ def read_from_node(api: AdminClient) -> dict[str, Cutoff]:
 
 def read_from_store(store: RecoveryResult) -> dict[str, Cutoff]:
     """Return the revocations in the snapshot and the log of a stopped node, including those that may be undecided."""
-    cutoffs = _list_cutoffs(load_users(store.chunks))
+    cutoffs = _list_cutoffs(load_users(map(bytes, store.chunks)))
     runs = store.transition.runs if store.transition else ()
     changes = [change for _, count, body in runs for _, change in find_user_changes(body, count)]
     changes += [change for _, change in find_revocations(store.records)]
