@@ -38,7 +38,7 @@ destroy_client_files:
 destroy_run_files: [agent.json, collect.tar.gz, load.json, load-*.prom, daemonctl.lock, lib/**, supervisord.conf, supervisord.pid, supervisord.sock]
 
 destroy_node_exporter_files: [paxos_backup.prom, paxos_backup.new, paxos_backup_verify.prom, paxos_backup_verify.new]
-destroy_alertmanager_files: [alertmanager.yml, alertmanager.yml~, data/nflog, data/silences]
+destroy_alertmanager_files: [alertmanager.yml, alertmanager.yml~, redact-urls.sh, data/nflog, data/silences]
 destroy_prometheus_files:
   - prometheus.yml
   - prometheus.yml~
