@@ -46,8 +46,6 @@ CREDENTIALS = [
     (re.compile(pattern, re.IGNORECASE), replacement)
     for pattern, replacement in (
         (r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*-----|\Z)", "REDACTED"),
-        # A log has each line of a key as an entry of its own.
-        (r"(?m)^(?:[A-Z0-9+/]{24,}={0,2}|[A-Z0-9+/]+={1,2})$", "REDACTED"),
         (rf"({_NAME}=|-{_NAME} +|password: +){_VALUE}", r"\1REDACTED"),
         (rf'({_NAME}\\?": ?\\?")[^"\\]+', r"\1REDACTED"),
         (r"""(Bearer |Authorization: Basic )[^\s'"\\]+""", r"\1REDACTED"),
@@ -58,6 +56,9 @@ CREDENTIALS = [
 
 URL = re.compile(r"""(https?://)[^\s"'\\]+""")
 """A webhook's URL is its password, and no pattern tells it from other URLs. Alertmanager logs it if a request fails."""
+
+KEY_LINE = re.compile(r"(?=.*[0-9+/=])(?:[A-Za-z0-9+/]{24,}|[A-Za-z0-9+/]+={1,2})")
+"""A line of base64. A log has each line of a key as an entry of its own."""
 
 CONTENTS = """\
 nodes.log       The logs of all nodes in time order, with the messages of systemd or Supervisor. Times are in UTC.
@@ -102,6 +103,7 @@ def merge_logs(results: Mapping[str, Any], name: str) -> Iterator[str]:
 def format_entry(host: str, time_us: int, source: str, text: str, *, hides_urls: bool) -> str:
     """Format a log entry. Each line has the prefix, so that no text can pass for an entry of another host."""
     moment = (UNIX_EPOCH + timedelta(microseconds=time_us)).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    text = "REDACTED" if KEY_LINE.fullmatch(text) else text
     first, *others = redact(URL.sub(r"\1REDACTED", text) if hides_urls else text).rstrip().split("\n")
     lines = [first, *(f"    {line}" for line in others)]
     escape = _SANITIZE["escape_control_chars"]

@@ -10,6 +10,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import glob
+import http.client
 import json
 import os
 import re
@@ -281,9 +282,12 @@ def read_file(path: str) -> bytes:
 
 
 def fetch(url: str) -> bytes:
-    """Fetch a page without any proxy."""
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=10) as response:
-        page: bytes = response.read(FILE_BYTES_MAX)
+    """Fetch a page from Prometheus, without any proxy."""
+    try:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=10) as response:
+            page: bytes = response.read(FILE_BYTES_MAX)
+    except (OSError, http.client.HTTPException) as error:
+        raise CollectionError(f"Prometheus is not responding: {getattr(error, 'reason', error)}") from None
     return page
 
 
@@ -364,7 +368,7 @@ def collect(params: dict[str, Any]) -> dict[str, Any]:
         files = dict(zip(readers, pool.map(collect_file, readers.values())))  # noqa: B905 - Python 3.9
     logs, problems = collect_logs(params)
     return {
-        "files": {name: pack([content]) for name, (content, _) in files.items() if content},
+        "files": {name: pack([content]) for name, (content, problem) in files.items() if content or not problem},
         "logs": logs,
         "problems": problems + [f"{name}: {problem}" for name, (_, problem) in files.items() if problem],
         "responding_nodes": count_responding(files.get("status.json", (b"", ""))[0]),

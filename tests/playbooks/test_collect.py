@@ -197,3 +197,8 @@ def test_dead_cluster_with_an_unreachable_host_yields_one_private_archive(tmp_pa
     for text in (output, files["out/README.txt"]):
         assert "node2: nothing was collected: no response" in text
         assert "cluster: no client host could run paxosctl" in text
+
+
+def test_ordinary_text_is_not_mistaken_for_a_credential(report):
+    text = "AmbientCapabilities=\ninvalid or revoked password or token: ann\nhttps://10.0.0.1:7201/metrics\n"
+    assert report.redact(text) == text
