@@ -163,7 +163,7 @@ def post_test_alert(port: int, fields: dict[str, Any]) -> None:
             raise DeliveryError("An inhibit rule of prometheus_alertmanager_config mutes the test alert.")
 
 
-def send_test(port: int, webhook: str, fields: dict[str, Any], read_log: Callable[[], str]) -> None:
+def send_test(port: int, fields: dict[str, Any], read_log: Callable[[], str]) -> None:
     """Send a test alert, and wait until the webhook has accepted it."""
     old_lines = set(read_log().splitlines())
     before = read_counts(port)
@@ -185,28 +185,18 @@ def send_test(port: int, webhook: str, fields: dict[str, Any], read_log: Callabl
     if errors and new.accepted and not has_given_up:
         return
     if own_errors:
-        cause = redact(describe_error(own_errors[-1]), webhook)
-        raise DeliveryError(f"The webhook did not accept the test alert: {cause}")
+        raise DeliveryError(f"The webhook did not accept the test alert: {describe_error(own_errors[-1])}")
     if not new.started:
         raise DeliveryError("Alertmanager did not try to send the test alert.")
     raise DeliveryError("The webhook did not accept the test alert, and Alertmanager's log does not show why.")
 
 
 def describe_error(line: str) -> str:
-    """Return the cause in a line of Alertmanager's log."""
+    """Return the cause in a line of Alertmanager's log, from which redact-urls.sh has removed the URL."""
     match = re.search(r' err=(?:"((?:\\.|[^"\\])*)"|(.*))', line)
     cause = (match[1] or match[2] or "").replace('\\"', '"') if match else line
     cause = re.sub(r"^.*notify retry canceled.*?attempts: ", "", cause)
     return cause.replace("context deadline exceeded", f"no answer within {RETRY_PERIOD_S} s")
-
-
-def redact(text: str, webhook: str) -> str:
-    """Remove the secret parts of the URL, which Alertmanager 0.25 and the webhook's own response may repeat."""
-    url = urlsplit(webhook)
-    text = re.sub(r'https?://[^\s"]+', "URL", text)
-    for part in url.path.rstrip("/"), url.query, url.password:
-        text = re.sub(rf"{re.escape(part)}(?!\w)", "...", text) if part else text
-    return text
 
 
 def main() -> None:
@@ -225,7 +215,7 @@ def main() -> None:
         check_config(port, module.params["config"], webhook)
         check_discovery(port, module.params["prometheus_port"])
         if webhook:
-            send_test(port, webhook, module.params["alert"], lambda: module.run_command(journal)[1])
+            send_test(port, module.params["alert"], lambda: module.run_command(journal)[1])
     except (DeliveryError, OSError) as error:
         module.fail_json(msg=f"Alerts are not delivered. {error}")
     module.exit_json(changed=False)

@@ -84,12 +84,13 @@ def run_alertmanager(directory: Path, url: str, config: str = SHIPPED) -> Iterat
     path, log = directory / "alertmanager.yml", directory / "log"
     path.write_text(alerting.add_webhook(config, url))
     (port,) = allocate_ports(1)
-    command = [find_program("prometheus-alertmanager"), f"--config.file={path}", f"--storage.path={directory}/data"]
+    command = ["bash", str(ANSIBLE / "roles/prometheus/files/redact-urls.sh"), find_program("prometheus-alertmanager")]
+    command += [f"--config.file={path}", f"--storage.path={directory}/data"]
     command += [f"--web.listen-address=127.0.0.1:{port}", "--cluster.listen-address=", "--log.level=warn"]
 
     def send_test(url: str = url) -> None:
         module.check_config(port, str(path), url)
-        module.send_test(port, url, {"labels": {"cluster": "lab"}}, log.read_text)
+        module.send_test(port, {"labels": {"cluster": "lab"}}, log.read_text)
 
     def probe() -> None:
         try:
@@ -99,6 +100,7 @@ def run_alertmanager(directory: Path, url: str, config: str = SHIPPED) -> Iterat
 
     with _run_server(command, log, probe):
         yield SimpleNamespace(port=port, path=path, send_test=send_test)
+    assert SECRET not in log.read_text()
 
 
 def test_result_follows_the_webhooks_answer(tmp_path: Path) -> None:

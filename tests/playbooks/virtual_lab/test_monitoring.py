@@ -46,6 +46,9 @@ def test_grafana_never_keeps_its_default_password(run: Run, tmp_path: Path) -> N
     with serve_repository(tmp_path, SUBNET.replace(".0/24", ".254")) as url:
         settings = f"grafana_install_method=repo grafana_repo={url}"
         output = run_roles(run, tmp_path, "grafana", "-e", settings, "--diff", "-vvv")
+        assert "Candidate: 12.0.0" in run_on_monitor(run, "apt-cache policy grafana")
+        run_on_monitor(run, "apt-get -qq install grafana=13.0.0")
+        run_roles(run, tmp_path, "grafana", "-e", settings)
     run_on_monitor(run, "rm /etc/apt/sources.list.d/paxos-grafana.sources; test ! -e /etc/grafana/paxos/dropped.json")
     password_file = SECRETS / "grafana-admin-password"
     password = password_file.read_text().strip()
@@ -57,6 +60,7 @@ def test_grafana_never_keeps_its_default_password(run: Run, tmp_path: Path) -> N
     settings = f"grafana_install_method=file grafana_package_file={tmp_path / 'grafana.deb'}"
     output += run_roles(run, tmp_path, "grafana", "-e", settings, "--diff", "-vvv")
     assert run_on_monitor(run, "cat /var/lib/grafana/grafana.db") == password
+    assert run_on_monitor(run, "dpkg-query --show grafana").split() == ["grafana", "13.0.0"]
     output += run_on_monitor(run, "systemctl show grafana-server; journalctl --no-pager")
     assert password not in output
     assert base64.b64encode(f"admin:{password}".encode()).decode() not in output
@@ -145,6 +149,26 @@ def test_deployed_node_exports_same_metrics_as_local_node(run: Run, tmp_path: Pa
     context.load_cert_chain(SECRETS / "prometheus.crt", SECRETS / "prometheus.key")
     with urllib.request.urlopen(f"https://{NETWORK}.1:7201/metrics", timeout=10, context=context) as page:
         assert metric_names(page.read().decode()) == local
+
+
+def test_node_exporter_is_private_and_outlasts_a_failure_to_bind(run: Run) -> None:
+    """A port that is taken for a while has the same effect as an address that appears late after a reboot."""
+    address, unit = f"{NETWORK}.100", "prometheus-node-exporter"
+    hold_port = (
+        f"import os, socket, time; listener = socket.create_server(('{address}', 9100));"
+        f"os.system('systemctl start {unit}'); time.sleep(3)"
+    )
+    run_on_monitor(run, f'systemctl stop {unit}; python3 -c "{hold_port}"')
+    run_on_monitor(run, "timeout 120 sh -c 'until ss -Hlnt | grep -q :9100; do sleep 0.2; done'")
+    context = ssl._create_unverified_context()
+    for scheme in "http", "https":
+        with pytest.raises(OSError) as refusal:
+            urllib.request.urlopen(f"{scheme}://{address}:9100/metrics", timeout=30, context=context)
+        if isinstance(refusal.value, urllib.error.HTTPError):
+            refusal.value.close()
+    context.load_cert_chain(SECRETS / "prometheus.crt", SECRETS / "prometheus.key")
+    with urllib.request.urlopen(f"https://{address}:9100/metrics", timeout=30, context=context) as page:
+        assert "node_load1" in metric_names(page.read().decode())
 
 
 def test_failover_scenarios_pass(run: Run, tmp_path: Path) -> None:

@@ -17,6 +17,7 @@
     files:
       - {path: "{{ prometheus_alertmanager_directory }}/data", state: directory, owner: "{{ prometheus_user }}", mode: "0700"}
       - "{{ cluster_machine.facts | owner_check_file }}"
+      - "{{ prometheus_alertmanager_wrapper }}"
       - "{{ prometheus_alertmanager_service | unit_file(cluster_machine.facts) }}"
   when: prometheus_is_standalone and prometheus_has_alertmanager
   notify: Restart Alertmanager

@@ -43,7 +43,8 @@
     - name: Remove Alertmanager's configuration, which has the webhook's URL
       paxos_files:
         files: >-
-          {{ ['/etc/prometheus/alertmanager.yml', '/etc/prometheus/alertmanager.yml~', prometheus_alertmanager_override] | absent_files
+          {{ [prometheus_alertmanager_override, '/etc/prometheus/redact-urls.sh'] | absent_files
+             + ['/etc/prometheus/alertmanager.yml', '/etc/prometheus/alertmanager.yml~'] | absent_files
              + [prometheus_alertmanager_override | dirname] | absent_files(if_empty=true) }}
       when: "'prometheus-alertmanager' in prometheus_packages"
 

@@ -16,7 +16,14 @@
         content: |
           # Written by ansible/deploy.yml.
           ARGS="{{ prometheus_alertmanager_flags | join(' ') }}"
-      - {path: "{{ prometheus_alertmanager_override }}", content: "{{ lookup('ansible.builtin.file', 'redact-urls.conf', rstrip=false) }}"}
+      - "{{ prometheus_alertmanager_wrapper }}"
+      - path: "{{ prometheus_alertmanager_override }}"
+        content: |
+          # Written by ansible/deploy.yml.
+          [Service]
+          ExecStart=
+          ExecStart=/bin/bash {{ prometheus_alertmanager_wrapper.path }} /usr/bin/prometheus-alertmanager $ARGS
+          SyslogIdentifier=prometheus-alertmanager
   notify: Restart Alertmanager
 
 - name: Install the Prometheus and Alertmanager packages

@@ -61,6 +61,9 @@ prometheus_has_alertmanager: >-
 prometheus_alertmanager_directory: "{{ '/etc/prometheus' if prometheus_is_managed else cluster_layout.monitoring_dir ~ '/alertmanager' }}"
 prometheus_alertmanager_unit: "{{ 'prometheus-alertmanager.service' if prometheus_is_managed else cluster_layout.units['paxos-alertmanager'] }}"
 prometheus_alertmanager_override: /etc/systemd/system/prometheus-alertmanager.service.d/paxos.conf
+prometheus_alertmanager_wrapper:
+  path: "{{ prometheus_alertmanager_directory }}/redact-urls.sh"
+  content: "{{ lookup('ansible.builtin.file', 'redact-urls.sh', rstrip=false) }}"
 prometheus_alertmanager_url: >-
   http://{{ (cluster_host.address if prometheus_alertmanager_listen_address == '0.0.0.0' else '127.0.0.1') | host_port(prometheus_alertmanager_port) }}
 prometheus_alertmanager_link: >-
@@ -81,7 +84,8 @@ prometheus_alertmanager_service:
   name: paxos-alertmanager
   description: Alertmanager for Paxos-Twisted cluster {{ cluster_name }}
   argv: >-
-    {{ [prometheus_alertmanager_executable, '--config.file=' ~ prometheus_alertmanager_directory ~ '/alertmanager.yml',
+    {{ ['/bin/bash', prometheus_alertmanager_wrapper.path,
+        prometheus_alertmanager_executable, '--config.file=' ~ prometheus_alertmanager_directory ~ '/alertmanager.yml',
         '--storage.path=' ~ prometheus_alertmanager_directory ~ '/data', '--log.level=warn'] + prometheus_alertmanager_flags }}
   settings: {ExecReload: /bin/sh -c "kill -HUP $$MAINPID"}
   trusted_accounts: ["{{ prometheus_user }}"]
