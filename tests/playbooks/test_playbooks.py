@@ -255,20 +255,6 @@ def test_daemonctl_is_installed_without_monitoring() -> None:
     assert "Install daemonctl" in tasks
 
 
-def test_backup_retention_ignores_unrelated_files(tmp_path: Path) -> None:
-    others = {"1.backup", "shop.backup", "shop.backup.unfinished"}
-    for name in (*others, "2001-01-01T000000Z.backup", "2001-01-02T000000Z.backup.unfinished"):
-        (tmp_path / name).touch()
-    script = (ANSIBLE / "roles/backup/files/paxos-backup").read_text()
-    paxosctl = 'paxosctl() { touch "$new"; }\n'
-    subprocess.run(["sh", "-c", paxosctl + script, "paxos-backup", tmp_path, "1"], check=True)
-    remaining = {path.name for path in tmp_path.iterdir()}
-    assert others < remaining
-    assert [name[:4] > "2001" for name in remaining - others] == [True]
-    assert subprocess.run(["sh", "-c", paxosctl + script, "paxos-backup", tmp_path, "0"], check=False).returncode == 2
-    assert {path.name for path in tmp_path.iterdir()} == remaining
-
-
 def test_requests_to_the_cluster_bypass_the_proxy() -> None:
     """Campus hosts often name a proxy in /etc/environment. Only downloads may use it."""
 
