@@ -1,23 +1,34 @@
 ---
-# Schedule backups with a systemd timer on the first host in the clients group, and keep the latest backup_retention_count of them. The
-# PaxosBackupOld alert fires when the latest backup is too old. This playbook also takes a backup immediately and verifies it
-# with verify_backup.yml.
+# Take a backup now, schedule further ones on two hosts, and run verify_backup.yml. A setting that neither the inventory nor the
+# command line names stays as it is installed. At first, a backup is taken daily, and 14 are kept. See roles/backup/README.md.
 #
 #   ansible-playbook ansible/backup.yml
 #   ansible-playbook ansible/backup.yml -e backup_dir=/mnt/elsewhere -e backup_schedule=hourly -e backup_retention_count=48
 
-- name: Check the inventory and the hosts
-  ansible.builtin.import_playbook: check_hosts.yml
+- name: Check the inventory
+  ansible.builtin.import_playbook: check_inventory.yml
   vars:
-    preflight_changed_hosts: clients[0]
-    preflight_required_hosts: ["clients[0]"]
+    preflight_required_hosts: ["clients:paxosnodes"]
 
-- name: Schedule backups
-  hosts: clients[0]
+- name: Take and schedule backups
+  hosts: clients:paxosnodes
   gather_facts: false
   become: true
-  roles:
-    - role: backup
+  tasks:
+    - name: Check that the hosts belong to this cluster
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: preflight_owner
+      when: cluster_machine is not defined
+
+    - name: Choose the backup hosts
+      ansible.builtin.include_role:
+        name: backup
+        tasks_from: select
+
+    - name: Take and schedule backups
+      ansible.builtin.include_role:
+        name: backup
 
 - name: Verify the backup
   ansible.builtin.import_playbook: verify_backup.yml

@@ -1,21 +1,32 @@
 ---
-# Verify the latest backup, now and weekly, by restoring it into a temporary cluster on the backup host and comparing state
-# hashes. The PaxosBackupUnverified alert fires after a week without a successful test. The deployed cluster is not modified.
-# backup.yml imports this playbook, and both must use the same backup_dir.
+# Verify the newest backup of each backup host, now and weekly, by restoring it into a temporary cluster there and comparing
+# state hashes. Then copy the newest of them to the controller. The deployed cluster is not modified, and may be down.
 #
 #   ansible-playbook ansible/verify_backup.yml
 
-- name: Check the inventory and the hosts
-  ansible.builtin.import_playbook: check_hosts.yml
+- name: Check the inventory
+  ansible.builtin.import_playbook: check_inventory.yml
   vars:
-    preflight_changed_hosts: clients[0]
-    preflight_required_hosts: ["clients[0]"]
+    preflight_required_hosts: ["clients:paxosnodes"]
 
-- name: Verify the latest backup with a test restore
-  hosts: clients[0]
+- name: Verify the newest backup with a test restore
+  hosts: clients:paxosnodes
   gather_facts: false
   become: true
   vars:
     backup_is_verification: true
-  roles:
-    - role: backup
+  tasks:
+    - name: Check that the hosts belong to this cluster
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: preflight_owner
+      when: cluster_machine is not defined
+
+    - name: Choose the backup hosts
+      ansible.builtin.include_role:
+        name: backup
+        tasks_from: select
+
+    - name: Verify the newest backup
+      ansible.builtin.include_role:
+        name: backup

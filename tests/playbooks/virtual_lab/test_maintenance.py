@@ -120,15 +120,26 @@ def test_cluster_scales_under_load(run: Run) -> None:
 @pytest.mark.usefixtures("background_deposits")
 def test_backups_are_created_verified_and_pruned(run: Run) -> None:
     directory = "/var/backups/paxos-twisted-virtual"
-    run("./paxoslab", "ssh", "monitor", f"sudo install -D /dev/null {directory}/2001-01-01T000000Z.backup")
+    future = f"{directory}/2099-01-01T000000Z.backup"
+    run("./paxoslab", "ssh", "monitor", f"sudo mkdir -p {directory} && sudo paxosctl backup {future}")
     # The playbook also runs verify_backup.yml.
-    output = " ".join(run(*playbook("backup", "-e", "backup_retention_count=1")).split())
-    assert "is valid: cluster virtual" in output
-    assert "the second cluster has the same state" in output
+    output = " ".join(
+        run(*playbook("backup", "-e", "backup_retention_count=1", "-e", "backup_schedule=yearly")).split()
+    )
+    assert f"deleted {future}" in output
+    assert output.count("is valid: cluster virtual") == output.count("the second cluster has the same state") == 2
     assert output.count("none failed") == 2
-    command = f"sudo ls {directory}; cat /var/lib/prometheus/node-exporter/*.prom"
-    pattern = r"\S+\.backup\s+paxos_backup_timestamp_seconds \d+\s+paxos_backup_verified_timestamp_seconds \d+"
-    assert re.fullmatch(pattern, run("./paxoslab", "ssh", "monitor", command).strip())
+    assert "--init" not in output
+
+    plain = playbook("backup", "-e", "cluster_test_load_enabled=false", "-e", "backup_fetch_dir=")
+    output = " ".join(run(*plain).split())
+    assert "changes from" not in output
+    command = f"sudo ls {directory}; cat /var/lib/prometheus/node-exporter/paxos_backup*.prom"
+    names = "timestamp", "due_timestamp", "interval", "verified_timestamp"
+    pattern = r"\S+\.backup" + "".join(rf"\s+paxos_backup_{name}_seconds \d+" for name in names)
+    for host in "monitor", "node1":
+        assert f"{host} keeps backups in {directory}. Retention: 1. Schedule: yearly." in output
+        assert re.fullmatch(pattern, run("./paxoslab", "ssh", host, command).strip())
 
 
 def test_certificates_are_renewed_under_load(run: Run) -> None:

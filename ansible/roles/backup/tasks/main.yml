@@ -1,11 +1,25 @@
 ---
-# The job's script and units come from this checkout.
+# The job's program and units come from this checkout.
 - name: Refuse to go backward
   ansible.builtin.import_role:
     name: cluster
     tasks_from: preflight_rollback
   vars:
     cluster_unused_sources: [cluster_application_source, cluster_cert_dir]
+
+- name: Read the installed settings, unless the selection of hosts has
+  ansible.builtin.include_tasks: inspect.yml
+  when: backup_available is not defined
+
+# The role's defaults refer to these, so a setting changes only if the inventory or the command line names it.
+- name: Keep the settings that are not named
+  ansible.builtin.set_fact:
+    backup_unnamed: "{{ hostvars | unnamed_backup_settings(inventory_hostname, ansible_play_hosts) }}"
+
+- name: Check the retention
+  ansible.builtin.fail:
+    msg: backup_retention_count is {{ backup_retention_count }}; it must be 1 or more. No changes were made.
+  when: backup_retention_count | int < 1
 
 - name: Check the backup directory
   ansible.builtin.import_role:
@@ -16,63 +30,22 @@
   ansible.builtin.include_role:
     name: cluster
     tasks_from: check_load
-  when: cluster_test_load_enabled | bool
+  when: backup_has_load
 
-- name: Install the ownership check
-  paxos_files:
-    files: ["{{ cluster_machine.facts | owner_check_file }}"]
-
-- name: Check that no other user controls the job's directories
-  ansible.builtin.command:
-    argv: "{{ backup_service | owner_check(cluster_machine.facts) }}"
-  changed_when: false
-
-- name: Write the job's script, service and timer
-  paxos_files:
-    files:
-      - path: "{{ backup_service.argv[0] }}"
-        content: "{{ lookup('ansible.builtin.file', backup_job.name, rstrip=false) }}"
-        mode: "0755"
-      - "{{ backup_service | unit_file(cluster_machine.facts) }}"
-      - path: "{{ cluster_layout.unit_dir }}/{{ backup_timer }}"
-        content: "{{ lookup('ansible.builtin.template', 'job.timer.j2') }}"
-  notify: Restart the timer
-
-- name: Apply the changes
-  ansible.builtin.meta: flush_handlers
-
-- name: Start and enable the timer
-  paxos_service:
-    layout: "{{ cluster_layout }}"
-    name: "{{ backup_timer }}"
-    enabled: true
-    state: started
-  when: cluster_layout.manager != 'daemon'
-
-- name: Schedule the job with cron
-  ansible.builtin.cron:
-    name: "{{ backup_service.argv[0] }}"
-    special_time: "{{ backup_job.calendar }}"
-    job: "{{ cluster_cron_control }} start {{ cluster_layout.units[backup_job.name] }}"
-  when: cluster_layout.manager == 'daemon' and backup_can_use_cron
-
-- name: Report that the job is not scheduled
-  ansible.builtin.debug:
-    msg: >-
-      The job runs only now. Without systemd, scheduling it requires cron on {{ inventory_hostname }}, and a backup_schedule of
-      hourly, daily, weekly or monthly.
-  when: cluster_layout.manager == 'daemon' and not backup_can_use_cron
+- name: Schedule the job
+  ansible.builtin.import_tasks: schedule.yml
 
 - name: Start the test load
   ansible.builtin.include_role:
     name: cluster
     tasks_from: start_load
+  when: backup_has_load
 
 - name: Run the job once
-  ansible.builtin.shell: "{{ backup_service.argv | map('quote') | join(' ') }} 2>&1"
+  ansible.builtin.shell: "{{ backup_argv | map('quote') | join(' ') }} 2>&1"
   environment: "{{ backup_service.environment }}"
   register: backup_result
-  changed_when: false
+  changed_when: backup_result.stdout is search('(?m)^deleted ')
   failed_when: false
 
 - name: Stop the test load and verify the cluster
@@ -82,39 +55,16 @@
   vars:
     cluster_skipped_ids: "{{ cluster_inventory_nodes | map(attribute='id') }}" # a backup needs no particular node
   # A test restore must also work when the cluster is down.
-  when: cluster_test_load_enabled | bool or not backup_is_verification | default(false)
+  when: backup_has_load or (not backup_verifies and backup_is_client)
+
+# This precedes the check, because an older backup is worth having if the newest one is damaged.
+- name: Copy the verified backup to the controller
+  ansible.builtin.include_tasks: fetch.yml
+  when: backup_verifies and backup_fetch_dir | length > 0 and backup_result.stdout | default('') is search(backup_restored_pattern)
 
 - name: Check that the job succeeded
   ansible.builtin.assert:
     that: backup_result.rc == 0
     success_msg: "{{ backup_result.stdout }}"
-    fail_msg: "{{ backup_job.description }} failed: {{ backup_result.stdout_lines[-5:] | join(' ') }}"
+    fail_msg: "{{ backup_job.description }} failed: {{ backup_result.stdout }}"
   when: not ansible_check_mode
-
-# The backup host may also hold a replica, and would lose both together.
-- name: Copy the verified backup to the controller
-  when: backup_is_verification | default(false) and backup_fetch_dir | length > 0 and not ansible_check_mode
-  block:
-    - name: Create the controller's backup directory
-      ansible.builtin.file:
-        path: "{{ backup_fetch_dir | expanduser | realpath }}"
-        state: directory
-        mode: "0700"
-      changed_when: false
-      delegate_to: localhost
-      vars:
-        ansible_connection: paxos_controller
-
-    - name: Fetch the backup
-      ansible.builtin.fetch:
-        src: "{{ backup_result.stdout | regex_search('(?m)^.*(?= was restored: )') }}"
-        dest: "{{ backup_fetch_dir | expanduser | realpath }}/"
-        flat: true
-      register: backup_copy
-      changed_when: false
-
-    - name: Print the path of the copy
-      ansible.builtin.debug:
-        msg: >-
-          To restore this backup: {{ 'restore.yml' | playbook_command(ansible_inventory_sources) }}
-          -e paxosnode_restore_from={{ backup_copy.dest | quote }}

@@ -16,6 +16,7 @@ from __future__ import annotations
 import gzip
 import io
 import re
+import time
 import zlib
 from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
@@ -28,6 +29,7 @@ HEADER_FIELDS = (
 )  # fmt: skip
 TRAILER_START = b"\x93\xa3end"
 RECORD_BYTES_MAX = 64 * 1024 * 1024
+CLOCK_SKEW_MAX_S = 300
 
 READ_ERRORS = (OSError, EOFError, ValueError, zlib.error)
 
@@ -46,21 +48,20 @@ class Backup(NamedTuple):
 
     @property
     def position(self) -> tuple[str, int, int, int]:
-        """The place in the cluster's history. The time only orders backups of the same state."""
-        return self.incarnation, self.epoch, self.slot, self.time_ms
+        """The place in the cluster's history. The time only orders backups of the same state, if it is plausible."""
+        is_plausible = self.time_ms / 1000 < time.time() + CLOCK_SKEW_MAX_S
+        return self.incarnation, self.epoch, self.slot, self.time_ms if is_plausible else 0
 
 
 def read_backup(path: Path) -> Backup | None:
     """Return what a file's header says, or None if it has none."""
     try:
         with gzip.open(path) as file:
-            values = _decode_scalars(_read_record(file)[4:])
-            header = {"epoch": 0, "incarnation": "", **{name: next(values, None) for name in HEADER_FIELDS[:8]}}
-            header.update(zip(HEADER_FIELDS[8:], values))  # noqa: B905 - older releases wrote fewer fields
+            header = dict(zip(HEADER_FIELDS, _decode_scalars(_read_record(file)[4:])))  # noqa: B905 - Python 3.9
     except READ_ERRORS:
         return None
-    fields: list[Any] = [header[name] for name in Backup._fields[1:]]
-    if header["tag"] != HEADER_TAG or list(map(type, fields)) != [str, str, int, str, int, int, int]:
+    fields: list[Any] = [header.get(name) for name in Backup._fields[1:]]
+    if header.get("tag") != HEADER_TAG or list(map(type, fields)) != [str, str, int, str, int, int, int]:
         return None
     return Backup(path, *fields)
 
@@ -138,12 +139,14 @@ def _read_record(file: gzip.GzipFile) -> bytes:
 
 
 def _decode_scalars(data: bytes) -> Iterator[str | int]:
-    """Yield the strings and unsigned integers with which a MessagePack array starts."""
+    """Yield the strings and integers with which a MessagePack array starts."""
     stream = io.BytesIO(data[3:] if data.startswith(b"\xdc") else data[1:])
     while byte := stream.read(1):
         kind = byte[0]
         if kind < 0x80:
             yield kind
+        elif kind >= 0xE0:  # The slot of an empty cluster is -1.
+            yield kind - 0x100
         elif 0xCC <= kind <= 0xCF:
             yield int.from_bytes(stream.read(1 << (kind - 0xCC)), "big")
         elif 0xA0 <= kind <= 0xBF:
