@@ -8,6 +8,10 @@ from grafana.panel_types import Panel
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.statemachine.optional import get_topics
 from paxos_twisted.statemachine.state_machine import StateMachine
+from paxos_twisted_lab.experiments.crash_tests import SCENARIOS
+
+SCENARIO_TABLE_HEIGHT: Final = len(SCENARIOS) + 3
+"""A table row is almost one grid unit high. The title and the header take the rest."""
 
 SCRAPE_HEALTH: Final = section("Scrape health", panel_row(6, (12, p.SCRAPES), (12, p.SCRAPE_TIME)))
 """The last section of every dashboard."""
@@ -31,9 +35,9 @@ OVERVIEW: Final = DashboardSpec(
                 (5, p.THROUGHPUT_NOW),
                 (4, p.LATENCY_NOW),
             ),
-            panel_row(3, (24, p.HEALTH_OVER_TIME)),
-            panel_row(7, (11, p.NODE_STATUS), (13, p.ALERTS_FIRING)),
-            panel_row(7, (12, p.LINK_ROUND_TRIP), (12, p.FSYNC)),
+            panel_row(3, (15, p.HEALTH_OVER_TIME), (4, p.BACKUP_AGE), (5, p.CERTIFICATE_VALIDITY)),
+            panel_row(9, (11, p.NODE_STATUS), (13, p.ALERTS_FIRING)),
+            panel_row(5, (12, p.LINK_ROUND_TRIP), (12, p.FSYNC)),
         ),
         section("Throughput and latency", panel_row(8, (12, p.REPLIES), (12, p.LATENCY))),
         section(
@@ -72,7 +76,9 @@ FAILOVER: Final = DashboardSpec(
             label_width=190,
         ),
         collapsed_section(
-            "Failover test results", panel_row(19, (24, p.SCENARIOS)), panel_row(12, (24, p.SCENARIO_PHASES))
+            "Failover test results",
+            panel_row(SCENARIO_TABLE_HEIGHT, (24, p.SCENARIOS)),
+            panel_row(SCENARIO_TABLE_HEIGHT, (24, p.SCENARIO_PHASES)),
         ),
         HOSTS,
         collapsed_section(

@@ -13,7 +13,9 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES
 from paxos_twisted.statemachine.state_machine import MetricSpec
 from prometheus import hosts
+from prometheus.alerts import ALERTS
 from prometheus.recording import (
+    BACKUP_TIME,
     CAUSE,
     DOWN,
     FSYNC_P99,
@@ -28,7 +30,7 @@ from prometheus.recording import (
     REACTOR_P99,
     STATUS,
 )
-from prometheus.rules import compact
+from prometheus.rules import SEVERITIES, compact
 from prometheus.status import Status
 from prometheus.thresholds import ETCD_SHORT_CALLS, FSYNC_S, HOST_JOB, JOB
 
@@ -117,6 +119,14 @@ def or_message(query: Query, label: str, text: str, condition: str = "vector(1)"
     return msgspec.structs.replace(query, expr=f"{query.expr} or on () {row}")
 
 
+def rank_alerts(expr: str) -> str:
+    """Label alerts with a `rank` that sorts causes first, and then by severity."""
+    for rank, severity in enumerate(SEVERITIES, 1):
+        expr = f'label_replace({expr}, "rank", "{rank}", "severity", "{severity}")'
+    causes = "|".join(alert.name for alert in ALERTS if alert.is_cause)
+    return f'label_replace({expr}, "rank", "0", "alertname", "{causes}")'
+
+
 # Current status
 
 HEALTH_NOW: Final = instant(f"{HEALTH}{{{CLUSTER}}}", "health")
@@ -131,13 +141,20 @@ STATUS_OVER_TIME: Final = interval_minimum(f"{STATUS}{{{NODES}}}", NODE_LEGEND, 
 ALERTS_FIRING: Final = instant(f'count(ALERTS{{{CLUSTER}, alertstate="firing"}}) or 0 * {_AVAILABLE}', "alerts")
 ALERTS_SINCE: Final = or_message(
     table_query(
-        f"max by (alertname, node, peer, severity) (ALERTS_FOR_STATE{{{CLUSTER}}} and ignoring (alertstate) "
-        f'ALERTS{{{CLUSTER}, alertstate="firing"}}) * 1000',
+        rank_alerts(
+            f"max by (alertname, node, peer, severity) (ALERTS_FOR_STATE{{{CLUSTER}}} and ignoring (alertstate) "
+            f'ALERTS{{{CLUSTER}, alertstate="firing"}}) * 1000'
+        ),
         empty_when="no alert is firing",
     ),
     "alertname",
     "no firing alerts",
     _AVAILABLE,
+)
+NO_BACKUP: Final = "no host reports a backup"
+BACKUP_AGE: Final = instant(f"time() - max({BACKUP_TIME}{{{CLUSTER}}})", "age", empty_when=NO_BACKUP)
+CERTIFICATE_VALIDITY: Final = instant(
+    f"min(paxos_certificate_expiry_timestamp_seconds{{{CLUSTER}}} > 0) - time()", "validity", empty_when="TLS is off"
 )
 CHANGES_NOW: Final = instant(f"{LEADER_CHANGES}{{{CLUSTER}}} {_IF_ANY_SCRAPED}", "changes")
 KNOWN_LEADER: Final = gauge("paxos_known_leader_id")

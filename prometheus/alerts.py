@@ -5,6 +5,8 @@ from typing import Final
 
 from prometheus.hosts import PRESSURE_RESOURCES, cpu_share, pressure_share
 from prometheus.recording import (
+    BACKUP_DEADLINE,
+    BACKUP_TIME,
     BROKEN_LINKS,
     DECIDED,
     FSYNC_P99,
@@ -22,17 +24,18 @@ from prometheus.recording import (
     STATUS,
     TIMED_OUT_LINKS,
     UNMONITORED,
+    VERIFICATION_TIME,
     WRITE_REFUSAL,
 )
 from prometheus.rules import AlertRule
 from prometheus.status import CAUSE_TEXTS, NODE_TEXTS, NOT_READY, Status
 from prometheus.thresholds import (
-    BACKUP_AGE_S,
     CERTIFICATE_WARNING_S,
     CLOCK_SKEW_S,
     DISK_FREE_BYTES,
     ETCD_FAILURE_SHARE,
     ETCD_SHORT_CALLS,
+    FIRST_BACKUP_S,
     FSYNC_S,
     HOST_CPU_SHARE,
     HOST_JOB,
@@ -53,6 +56,11 @@ RUNBOOK_URL: Final = "docs/runbooks.md"
 
 CLUSTER: Final = "Cluster {{ $labels.cluster }}"
 NODE: Final = "Node {{ $labels.node }} of cluster {{ $labels.cluster }}"
+HOST: Final = (
+    '{{ if match "^[0-9]+$" $labels.node }}the host of node {{ end }}'
+    "{{ $labels.node }} in cluster {{ $labels.cluster }}"
+)
+"""A host's `node` label is the ID of its node, or its name if it has none."""
 SECONDS: Final = "{{ $value | humanizeDuration }}"
 
 _TIME: Final = f'node_time_seconds{{job="{HOST_JOB}"}}'
@@ -123,6 +131,7 @@ ALERTS: Final = (
             "The node cannot be scraped, and no peer reports a link to it. The cluster stays available while it "
             "has a quorum, but tolerates fewer additional failures."
         ),
+        is_cause=True,
     ),
     AlertRule(
         name="PaxosNodeIsolated",
@@ -134,6 +143,7 @@ ALERTS: Final = (
             "The node has lost its links to peers that are running too, which indicates a network partition or a "
             "firewall. The cluster stays available if a majority of the nodes still reach each other."
         ),
+        is_cause=True,
     ),
     AlertRule(
         name="PaxosNodeNotReady",
@@ -142,6 +152,7 @@ ALERTS: Final = (
         for_duration="0s",
         summary=f"{NODE} is not ready: {_name_value(_UNREADY, NODE_TEXTS)}",
         description="The node is running, but serves no clients. The cluster may tolerate fewer additional failures.",
+        is_cause=True,
     ),
     AlertRule(
         name="PaxosDataFilesLost",
@@ -153,6 +164,7 @@ ALERTS: Final = (
             "A file of the node's database was deleted or replaced, so the node has left the cluster. If that has "
             "happened to other nodes too, their memory may be the last copy of the data."
         ),
+        is_cause=True,
     ),
     AlertRule(
         name="PaxosLeaderFlapping",
@@ -225,6 +237,7 @@ and on (cluster, node) up{{job="{JOB}"}}""",
         for_duration="30s",
         summary=f"{NODE} has no link to node {{{{ $labels.peer }}}}",
         description="Both nodes run and reach a majority, but not each other. Another failure may cost the quorum.",
+        is_cause=True,
     ),
     AlertRule(
         name="PaxosPeerLinkSlow",
@@ -270,6 +283,7 @@ and on (cluster, node) up{{job="{JOB}"}}""",
             "Two nodes had different states after the same slot. Consistency is violated, and replies may "
             "depend on which node serves them. The alert fires until the node restarts."
         ),
+        is_cause=True,
     ),
     AlertRule(
         name="PaxosTimerDropped",
@@ -292,6 +306,7 @@ and on (cluster, node) up{{job="{JOB}"}}""",
             "The application's on_upgrade raised an exception, so the new version runs without the rows that it was "
             "to write. The nodes' logs have the traceback. The alert fires until the nodes restart."
         ),
+        is_cause=True,
     ),
     AlertRule(
         name="PaxosDiskNearlyFull",
@@ -304,6 +319,7 @@ max by (cluster, node) (
         summary=f"{NODE} has {{{{ $value | humanize1024 }}}}B left for its log",
         description="A node stops voting when its disk is full. If a majority of the disks fill up, "
         "writes are rejected.",
+        is_cause=True,
     ),
     AlertRule(
         name="PaxosStateNearlyFull",
@@ -312,6 +328,7 @@ max by (cluster, node) (
         for_duration="30s",
         summary=f"{CLUSTER} uses {{{{ $value | humanizePercentage }}}} of its state quota",
         description="Once the state exceeds its quota, writes that would grow it are rejected.",
+        is_cause=True,
     ),
     AlertRule(
         name="PaxosEtcdCallsFailing",
@@ -338,25 +355,38 @@ sum by (cluster, node) (rate(grpc_server_handled_total{{{_ETCD_CALLS}}}[30s]))
         ),
     ),
     AlertRule(
+        name="PaxosBackupMissing",
+        severity="warning",
+        # Backups report through node exporters. Without any, as in Compose or a local cluster, nothing is known.
+        expr=f"group by (cluster) (up{{{_HOSTS}}}) unless on (cluster) {BACKUP_TIME}",
+        for_duration=f"{FIRST_BACKUP_S}s",
+        summary=f"{CLUSTER} has no backups",
+        description="No host reports a backup. If a majority of the nodes lose their data, it may be lost for good.",
+    ),
+    AlertRule(
         name="PaxosBackupOld",
         severity="warning",
-        expr=f"time() - max by (cluster) (last_over_time(paxos_backup_timestamp_seconds[30d])) > {BACKUP_AGE_S}",
+        expr=f"time() - {BACKUP_TIME} and {BACKUP_DEADLINE} < time()",
         for_duration="0s",
-        summary=f"The latest backup of cluster {{{{ $labels.cluster }}}} is {SECONDS} old",
-        description="The scheduled backup is failing, or its host is down. This alert requires "
-        "node-exporter on that host.",
+        summary=f"A backup is overdue on {HOST}; the latest is {SECONDS} old",
+        description="The host has missed a scheduled backup. Its job is failing, its timer is stopped, or it is down.",
     ),
     AlertRule(
         name="PaxosBackupUnverified",
         severity="warning",
-        expr=f"time() - max by (cluster) (last_over_time(paxos_backup_verified_timestamp_seconds[30d])) "
-        f"> {VERIFICATION_AGE_S}",
+        expr=f"time() - {VERIFICATION_TIME} > {VERIFICATION_AGE_S}",
         for_duration="0s",
-        summary=f"No backup of cluster {{{{ $labels.cluster }}}} has been verified for {SECONDS}",
-        description=(
-            "The weekly test restore of the latest backup is failing or has not run. This alert requires "
-            "node-exporter on the backup host."
-        ),
+        summary=f"No backup on {HOST} has been verified for {SECONDS}",
+        description="The weekly test restore of the host's latest backup is failing or has not run.",
+    ),
+    AlertRule(
+        name="PaxosExporterDown",
+        severity="warning",
+        # If the host's node is down too, PaxosNodeDown says that the host is unreachable.
+        expr=f"max by (cluster, node) (up{{{_HOSTS}}}) == 0 unless {STATUS} <= {Status.UNREACHABLE}",
+        for_duration="1m",
+        summary=f"The node exporter on {HOST} is down",
+        description="The host's load and clock are not monitored, and its new backups are not reported.",
     ),
     AlertRule(
         name="PaxosClockSkew",

@@ -19,6 +19,9 @@ from paxos_twisted.replica.status import STALL_TIMEOUT_MS
 from prometheus.rules import RecordingRule
 from prometheus.status import NOT_READY, Status
 from prometheus.thresholds import (
+    BACKUP_AGE_S,
+    BACKUP_GRACE_LIMITS_S,
+    BACKUP_GRACE_SHARE,
     EVALUATION_INTERVAL_S,
     HOST_JOB,
     JOB,
@@ -43,6 +46,9 @@ NODE_UP: Final = "node:paxos_up:min"
 LAG: Final = "node:paxos_applied_slot:lag"
 FSYNC_P99: Final = "node:paxos_wal_fsync_duration_seconds:p99_1m"
 REACTOR_P99: Final = "node:paxos_reactor_lag_seconds:p99_1m"
+BACKUP_TIME: Final = "node:paxos_backup_timestamp_seconds:last"
+BACKUP_DEADLINE: Final = "node:paxos_backup_deadline_timestamp_seconds:last"
+VERIFICATION_TIME: Final = "node:paxos_backup_verified_timestamp_seconds:last"
 MEMBERS: Final = "cluster:paxos_members:count"
 NODES_UP: Final = "cluster:paxos_up:sum"
 LEADER: Final = "cluster:paxos_known_leader_id:leader"
@@ -75,6 +81,16 @@ or {series.rpartition(":")[0]}:changed_timestamp_seconds
 or timestamp({series})"""
 
 
+def _kept_while_down(name: str, expr: str) -> str:
+    """Return the expression of a rule `name` that keeps a host's value while its node exporter is down.
+
+    The value ends when the host stops being a target or stops exporting it, so a retired backup host raises no alert.
+    """
+    return f"""
+max by (cluster, node) ({expr})
+or ({name} and on (cluster, node) up{{job="{HOST_JOB}"}} == 0)"""
+
+
 def _p99(histogram: str, labels: str) -> str:
     return f"histogram_quantile(0.99, sum by ({labels}, le) (rate({histogram}_bucket[1m])))"
 
@@ -86,6 +102,11 @@ _PROBLEM_ALERTS: Final = 'ALERTS{alertname=~"Paxos.+", alertstate="firing", seve
 
 _NODE: Final = "cluster, node"
 _LINK: Final = "cluster, node, peer"
+
+_LAST_BACKUP: Final = f'paxos_backup_timestamp_seconds{{job="{HOST_JOB}"}}'
+_BACKUP_GRACE: Final = "clamp(paxos_backup_interval_seconds * {}, {}, {})".format(
+    BACKUP_GRACE_SHARE, *BACKUP_GRACE_LIMITS_S
+)
 
 
 def _first_match(labels: str, conditions: Mapping[float, str]) -> str:
@@ -457,6 +478,26 @@ or
         labels=("cluster",),
         expr=_last_change_time(LEADER),
         description="Time at which the leader last changed or was lost.",
+    ),
+    RecordingRule(
+        name=BACKUP_TIME,
+        labels=("cluster", "node"),
+        expr=_kept_while_down(BACKUP_TIME, _LAST_BACKUP),
+        description="Time of the host's latest backup.",
+    ),
+    RecordingRule(
+        name=BACKUP_DEADLINE,
+        labels=("cluster", "node"),
+        expr=_kept_while_down(
+            BACKUP_DEADLINE, f"paxos_backup_due_timestamp_seconds + {_BACKUP_GRACE} or {_LAST_BACKUP} + {BACKUP_AGE_S}"
+        ),
+        description="Time after which the host's next backup is late.",
+    ),
+    RecordingRule(
+        name=VERIFICATION_TIME,
+        labels=("cluster", "node"),
+        expr=_kept_while_down(VERIFICATION_TIME, f'paxos_backup_verified_timestamp_seconds{{job="{HOST_JOB}"}}'),
+        description="Time of the host's latest successful test restore.",
     ),
     RecordingRule(
         name=DECIDED,

@@ -37,6 +37,8 @@ class AlertRule(msgspec.Struct, frozen=True, kw_only=True):
     """A one-line Go template, which may refer to the labels and the value."""
     description: str
     """An explanation of the impact on clients."""
+    is_cause: bool = False
+    """Whether the alert names a fault from which others follow. The overview lists such alerts first."""
 
 
 def compact(expr: str) -> str:

@@ -78,8 +78,18 @@ ETCD_SHORT_CALLS: Final = 'grpc_type="unary", grpc_method!="Lock"'
 
 CERTIFICATE_WARNING_S: Final = EXPIRY_WARNING_S
 """Alert a month before expiry, when the programs also start to warn."""
+
+BACKUP_GRACE_SHARE: Final = 0.25
+"""The share of the schedule's interval by which a backup may be late."""
+
+BACKUP_GRACE_LIMITS_S: Final = (60, 6 * 3600)
+"""The least and the most by which a backup may be late. The job needs some time, however often it runs."""
+
 BACKUP_AGE_S: Final = 2 * 86_400
-"""The maximum age of the latest backup. ansible/backup.yml schedules one per day."""
+"""The maximum age of a host's latest backup if its job publishes no schedule, as when nothing starts it."""
+
+FIRST_BACKUP_S: Final = 3600
+"""The time for which a new cluster may have no backup."""
 
 VERIFICATION_AGE_S: Final = 8 * 86_400
 """The maximum age of the last successful test restore, which runs weekly."""

@@ -291,26 +291,46 @@ groups:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has a certificate that expires in {{ $value | humanizeDuration }}"
           description: "Peers and clients reject a node certificate 30 days after it expires. User certificates usually expire at about the same time and have no grace period."
           runbook_url: "docs/runbooks.md#paxoscertificateexpiring"
+      - alert: PaxosBackupMissing
+        expr: |-
+          group by (cluster) (up{job="machine"}) unless on (cluster) node:paxos_backup_timestamp_seconds:last
+        for: 3600s
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} has no backups"
+          description: "No host reports a backup. If a majority of the nodes lose their data, it may be lost for good."
+          runbook_url: "docs/runbooks.md#paxosbackupmissing"
       - alert: PaxosBackupOld
         expr: |-
-          time() - max by (cluster) (last_over_time(paxos_backup_timestamp_seconds[30d])) > 172800
+          time() - node:paxos_backup_timestamp_seconds:last and node:paxos_backup_deadline_timestamp_seconds:last < time()
         for: 0s
         labels:
           severity: warning
         annotations:
-          summary: "The latest backup of cluster {{ $labels.cluster }} is {{ $value | humanizeDuration }} old"
-          description: "The scheduled backup is failing, or its host is down. This alert requires node-exporter on that host."
+          summary: "A backup is overdue on {{ if match \"^[0-9]+$\" $labels.node }}the host of node {{ end }}{{ $labels.node }} in cluster {{ $labels.cluster }}; the latest is {{ $value | humanizeDuration }} old"
+          description: "The host has missed a scheduled backup. Its job is failing, its timer is stopped, or it is down."
           runbook_url: "docs/runbooks.md#paxosbackupold"
       - alert: PaxosBackupUnverified
         expr: |-
-          time() - max by (cluster) (last_over_time(paxos_backup_verified_timestamp_seconds[30d])) > 691200
+          time() - node:paxos_backup_verified_timestamp_seconds:last > 691200
         for: 0s
         labels:
           severity: warning
         annotations:
-          summary: "No backup of cluster {{ $labels.cluster }} has been verified for {{ $value | humanizeDuration }}"
-          description: "The weekly test restore of the latest backup is failing or has not run. This alert requires node-exporter on the backup host."
+          summary: "No backup on {{ if match \"^[0-9]+$\" $labels.node }}the host of node {{ end }}{{ $labels.node }} in cluster {{ $labels.cluster }} has been verified for {{ $value | humanizeDuration }}"
+          description: "The weekly test restore of the host's latest backup is failing or has not run."
           runbook_url: "docs/runbooks.md#paxosbackupunverified"
+      - alert: PaxosExporterDown
+        expr: |-
+          max by (cluster, node) (up{job="machine"}) == 0 unless node:paxos_status:code <= 19
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The node exporter on {{ if match \"^[0-9]+$\" $labels.node }}the host of node {{ end }}{{ $labels.node }} in cluster {{ $labels.cluster }} is down"
+          description: "The host's load and clock are not monitored, and its new backups are not reported."
+          runbook_url: "docs/runbooks.md#paxosexporterdown"
       - alert: PaxosClockSkew
         expr: |-
           abs(

@@ -218,6 +218,21 @@ groups:
           (timestamp(cluster:paxos_known_leader_id:leader) and cluster:paxos_known_leader_id:leader != cluster:paxos_known_leader_id:leader offset 1s)
           or cluster:paxos_known_leader_id:changed_timestamp_seconds
           or timestamp(cluster:paxos_known_leader_id:leader)
+      # Time of the host's latest backup.
+      - record: node:paxos_backup_timestamp_seconds:last
+        expr: |-
+          max by (cluster, node) (paxos_backup_timestamp_seconds{job="machine"})
+          or (node:paxos_backup_timestamp_seconds:last and on (cluster, node) up{job="machine"} == 0)
+      # Time after which the host's next backup is late.
+      - record: node:paxos_backup_deadline_timestamp_seconds:last
+        expr: |-
+          max by (cluster, node) (paxos_backup_due_timestamp_seconds + clamp(paxos_backup_interval_seconds * 0.25, 60, 21600) or paxos_backup_timestamp_seconds{job="machine"} + 172800)
+          or (node:paxos_backup_deadline_timestamp_seconds:last and on (cluster, node) up{job="machine"} == 0)
+      # Time of the host's latest successful test restore.
+      - record: node:paxos_backup_verified_timestamp_seconds:last
+        expr: |-
+          max by (cluster, node) (paxos_backup_verified_timestamp_seconds{job="machine"})
+          or (node:paxos_backup_verified_timestamp_seconds:last and on (cluster, node) up{job="machine"} == 0)
       # Highest decided slot.
       - record: cluster:paxos_decided_slot:max
         expr: |-

@@ -65,7 +65,7 @@ def dashboard_expressions() -> list[Expression]:
 def rule_expressions(key: str) -> list[Expression]:
     """Return the expressions of all rules of one type, "record" or "alert"."""
     return [
-        Expression(rule[key], rule["expr"])
+        Expression(rule[key], rule["expr"], queries.NO_BACKUP if ":paxos_backup_" in rule[key] else "")
         for path in sorted(RULES.glob("*.yml"))
         for group in yaml.safe_load(path.read_text(encoding="utf-8"))["groups"]
         for rule in group["rules"]
@@ -89,6 +89,8 @@ def known_series() -> dict[str, dict[str, tuple[str, ...] | None]]:
         "node_disk_writes_completed_total": target_labels,
         **{f"node_pressure_{resource}_waiting_seconds_total": target_labels for resource in PRESSURE_RESOURCES},
         "paxos_backup_timestamp_seconds": target_labels,  # From ansible/roles/backup.
+        "paxos_backup_due_timestamp_seconds": target_labels,
+        "paxos_backup_interval_seconds": target_labels,
         "paxos_backup_verified_timestamp_seconds": target_labels,
         "ALERTS": {**target_labels, "alertname": None, "severity": None, "alertstate": ("pending", "firing")},
         "ALERTS_FOR_STATE": {**target_labels, "alertname": None, "peer": None, "severity": None},

@@ -201,7 +201,7 @@ def _promtool(directory: Path, cluster: SyntheticCluster, **tests: list[dict[str
     series = [{"series": key, "values": format_values(values)} for key, values in cluster.series.items()]
     content = {
         "rule_files": [str(path) for path in sorted(RULES_DIR.glob("*.yml"))],
-        "evaluation_interval": "1s",
+        "evaluation_interval": "1s" if cluster.seconds < 3600 else "1m",  # An hour of seconds would take too long.
         "tests": [{"interval": "1s", "input_series": series, **tests}],
     }
     file = directory / "test.yml"  # JSON is valid YAML and much faster to write.

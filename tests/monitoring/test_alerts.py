@@ -9,10 +9,11 @@ from typing import Any
 import pytest
 
 from prometheus.alerts import ALERTS
-from prometheus.thresholds import BACKUP_AGE_S, HOST_JOB, JOB, LAG_SLOTS, VERIFICATION_AGE_S
-from tests.monitoring.promtool_lab import SyntheticCluster, check_alerts, firing
+from prometheus.thresholds import BACKUP_AGE_S, FIRST_BACKUP_S, HOST_JOB, JOB, LAG_SLOTS, VERIFICATION_AGE_S
+from tests.monitoring.promtool_lab import SyntheticCluster, check_alerts, check_queries, firing
 
 NODE_2 = {"cluster": "lab", "node": "2"}
+MONITOR = {"cluster": "lab", "node": "monitor"}
 NODE_3 = {"cluster": "lab", "node": "3"}
 
 NODE_2_DOWN = firing("PaxosNodeDown", "Node 2 of cluster lab is down: stopped", **NODE_2)
@@ -212,11 +213,48 @@ def skew(seconds: float) -> Callable[[SyntheticCluster], None]:
     return lambda cluster: cluster.set("node_time_seconds", lambda second: second + seconds, 30, node=2, job=HOST_JOB)
 
 
-def backup(age_s: int, infix: str = "") -> Callable[[SyntheticCluster], None]:
-    """Report a backup `age_s` old, then stop scraping its host. `infix` selects the metric."""
-    return lambda cluster: cluster.set(
-        f"paxos_backup_{infix}timestamp_seconds", -age_s, 0, 50, node="monitor", job=HOST_JOB
-    )
+def backup(
+    age_s: int, infix: str = "", interval_s: int = 0, is_retired: bool = False
+) -> Callable[[SyntheticCluster], None]:
+    """Report a backup `age_s` old on the monitor, and a new one on node 1. `infix` selects the metric.
+
+    The monitor is not scraped from second 50 to 100. If it `is_retired`, it answers, but no longer has the job.
+    """
+
+    def change(cluster: SyntheticCluster) -> None:
+        values = {f"{infix}timestamp": -age_s}
+        if interval_s:
+            values |= {"due_timestamp": interval_s - age_s, "interval": interval_s}
+        for name, value in values.items():
+            samples = [
+                None if second >= 50 and (second < 100 or is_retired) else value for second in range(cluster.seconds)
+            ]
+            cluster.set(f"paxos_backup_{name}_seconds", samples.__getitem__, node="monitor", job=HOST_JOB)
+        cluster.set("up", lambda second: int(is_retired or not 50 <= second < 100), node="monitor", job=HOST_JOB)
+        cluster.set(f"paxos_backup_{infix}timestamp_seconds", 0, node=1, job=HOST_JOB)
+
+    return change
+
+
+def overdue(age: str) -> list[dict[str, Any]]:
+    return [
+        firing("PaxosBackupOld", f"A backup is overdue on monitor in cluster lab; the latest is {age} old", **MONITOR)
+    ]
+
+
+def exporter_down(cluster: SyntheticCluster) -> None:
+    cluster.set("up", lambda second: int(second < 10), node=2, job=HOST_JOB)
+
+
+def host_down(cluster: SyntheticCluster) -> None:
+    exporter_down(cluster)
+    cluster.take_down(2, 10)
+
+
+def only_an_exporter(cluster: SyntheticCluster) -> None:
+    """Leave out the nodes, whose rules need an evaluation every second."""
+    cluster.series.clear()
+    cluster.set("up", 1, node="monitor", job=HOST_JOB)
 
 
 def busy_host(share: float, node: object = 2) -> Callable[[SyntheticCluster], None]:
@@ -486,17 +524,41 @@ FIRING_CASES: Sequence[tuple[str, Callable[[SyntheticCluster], None], int, list[
     ),
     ("a host without idle CPUs", busy_host(0.95), 60, [NODE_2_SATURATED]),
     ("a host that waits for its disk", io_pressure(0.6), 60, [NODE_2_SATURATED]),
+    ("no backup for two days without a schedule", backup(BACKUP_AGE_S), 60, overdue("2d 0h 1m 0s")),
+    ("an hourly backup is a quarter of an hour late", backup(4500, interval_s=3600), 10, overdue("1h 15m 10s")),
+    ("a backup becomes late while its host is down", backup(60, interval_s=60), 70, overdue("2m 10s")),
     (
-        "no backup for two days",
-        backup(BACKUP_AGE_S),
-        60,
-        [firing("PaxosBackupOld", "The latest backup of cluster lab is 2d 0h 1m 0s old", cluster="lab")],
+        "no backup after an hour",
+        only_an_exporter,
+        FIRST_BACKUP_S + 1,
+        [
+            firing("PaxosBackupMissing", "Cluster lab has no backups", cluster="lab"),
+            firing("PaxosMetricsMissing", "No node is monitored", job=JOB),
+        ],
+    ),
+    (
+        "an exporter is down",
+        exporter_down,
+        75,
+        [firing("PaxosExporterDown", "The node exporter on the host of node 2 in cluster lab is down", **NODE_2)],
+    ),
+    (
+        "a host is down together with its exporter",
+        host_down,
+        75,
+        [firing("PaxosNodeDown", "Node 2 of cluster lab is down: host unreachable", **NODE_2)],
     ),
     (
         "no backup was restored for eight days",
         backup(VERIFICATION_AGE_S, "verified_"),
         60,
-        [firing("PaxosBackupUnverified", "No backup of cluster lab has been verified for 8d 0h 1m 0s", cluster="lab")],
+        [
+            firing(
+                "PaxosBackupUnverified",
+                "No backup on monitor in cluster lab has been verified for 8d 0h 1m 0s",
+                **MONITOR,
+            )
+        ],
     ),
     (
         "live node missing from targets",
@@ -572,6 +634,10 @@ NON_FIRING_CASES: Sequence[tuple[str, tuple[str, ...], Callable[[SyntheticCluste
     ("a host with idle CPUs", ("PaxosHostSaturated",), busy_host(0.8), (60,)),
     ("a busy host without a node", ("PaxosHostSaturated",), busy_host(0.95, "monitor"), (60,)),
     ("day-old backup", ("PaxosBackupOld",), backup(BACKUP_AGE_S // 2), (20, 170)),
+    ("an hourly backup is ten minutes late", ("PaxosBackupOld",), backup(4200, interval_s=3600), (20,)),
+    ("a weekly backup is six days old", ("PaxosBackupOld",), backup(6 * 86400, interval_s=7 * 86400), (20,)),
+    ("a backup host is retired", ("PaxosBackupOld",), backup(60, interval_s=60, is_retired=True), (70,)),
+    ("a backup host reboots", ("PaxosBackupMissing", "PaxosExporterDown"), backup(0), (99, 120)),
     ("a backup was restored a week ago", ("PaxosBackupUnverified",), backup(7 * 86400, "verified_"), (20, 170)),
     ("monitored node is down", ("PaxosMetricsMissing",), node_down, (70, 89)),
 ]
@@ -621,6 +687,20 @@ def test_brief_leader_crash_fires_no_alert(tmp_path: Path) -> None:
     cluster.set_leader(2, 51)
     cluster.take_down(1, 50, 75)
     check_alerts(tmp_path, cluster, range(40, 100, 2), [])
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [(healthy, None), (exporter_down, 1), (backup(0), None)],
+    ids=["no exporters", "no backup job", "backups"],
+)
+@pytest.mark.requires("promtool")
+def test_missing_backups_are_noticed_only_with_exporters(tmp_path, change, expected) -> None:
+    cluster = SyntheticCluster(6)
+    change(cluster)
+    check_queries(
+        tmp_path, cluster, 5, {'count(ALERTS{alertname="PaxosBackupMissing", alertstate="pending"})': expected}
+    )
 
 
 def test_every_alert_has_firing_and_non_firing_cases() -> None:

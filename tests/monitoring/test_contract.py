@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 import pytest
 
-from grafana.queries import NO_EXPORTER, NO_TEST
+from grafana.queries import NO_BACKUP, NO_EXPORTER, NO_TEST
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.ports import allocate_ports
@@ -128,10 +128,11 @@ def test_alert_is_inactive_after_recovery(crash: CrashRun, expression: Expressio
 
 def test_only_expected_queries_may_be_empty() -> None:
     not_applicable = ("no cluster runs this engine", "the cluster runs another application")
-    optional = (*not_applicable, NO_TEST, NO_EXPORTER)  # The virtual lab's tests require data from the last two.
+    optional = (*not_applicable, NO_BACKUP, NO_TEST, NO_EXPORTER)  # These need the virtual lab.
     assert [entry.location for entry in EXPRESSIONS if entry.empty_when and entry.empty_when not in optional] == [
         "node: p99 fsync latency B",
         "node: Snapshot duration A",
+        "overview: Certificates expire in A",
         "overview: Firing alerts A",
         "overview: p99 fsync latency B",
     ]

@@ -8,7 +8,7 @@ import pytest
 
 from grafana.panel_types import GOOD
 from prometheus.status import Status
-from prometheus.thresholds import JOB
+from prometheus.thresholds import HOST_JOB, JOB
 from tests.monitoring.expressions import DASHBOARD_FILES, Json, known_series, list_panels, load_dashboard
 from tests.monitoring.promtool_lab import SyntheticCluster, check_queries
 
@@ -114,3 +114,27 @@ def test_earlier_requests_do_not_hide_a_lost_quorum(tmp_path: Path) -> None:
         cluster.take_down(node, FAILURE_S)
     stats = (panel for panel in PANELS if panel["type"] == "stat" and panel["title"] in ("Success rate", "p99 latency"))
     check_queries(tmp_path, cluster, NOW_S, dict.fromkeys(list_queries(stats)))
+
+
+@pytest.mark.requires("promtool")
+def test_overview_shows_the_newest_backup_and_the_first_expiry(tmp_path: Path) -> None:
+    cluster = SyntheticCluster(NOW_S + 1)
+    for node, time_s in (1, 5), ("monitor", -1000):
+        cluster.set("paxos_backup_timestamp_seconds", time_s, node=node, job=HOST_JOB)
+    cluster.set("paxos_certificate_expiry_timestamp_seconds", 500, node=2)
+    queries = list_queries(panel for panel in PANELS if panel["title"] in ("Backup age", "Certificates expire in"))
+    check_queries(tmp_path, cluster, NOW_S, dict(zip(queries, (NOW_S - 5, 500 - NOW_S), strict=True)))
+
+
+@pytest.mark.requires("promtool")
+def test_stopped_nodes_are_listed_before_the_lost_quorum(tmp_path: Path) -> None:
+    cluster = SyntheticCluster(46)
+    for node in 2, 3:
+        cluster.take_down(node, FAILURE_S)
+    (panel,) = (panel for panel in PANELS if panel["title"] == "Firing alerts")
+    assert panel["transformations"][0] == {"id": "sortBy", "options": {"fields": {}, "sort": [{"field": "rank"}]}}
+    (query,) = list_queries([panel])
+    ranks = {("0", "PaxosNodeDown"): 2, ("1", "PaxosQuorumLost"): 1}
+    labeled = 'label_replace(label_replace(vector(1), "rank", "{}", "", ""), "alertname", "{}", "", "")'
+    counts = {f"count(({query}) and on (rank, alertname) {labeled.format(*key)})": n for key, n in ranks.items()}
+    check_queries(tmp_path, cluster, 45, counts)

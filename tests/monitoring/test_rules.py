@@ -24,7 +24,7 @@ PaxosFsyncSlow PaxosReactorBlocked PaxosReplicaLagging PaxosStateDiverged PaxosD
 PaxosMetricsMissing PaxosCertificateExpiring PaxosBackupOld PaxosBackupUnverified PaxosStateNearlyFull
 PaxosEtcdCallsFailing PaxosHostSaturated PaxosPeerLinkSaturated PaxosPeerLinkSlow PaxosPeerLinkDown
 PaxosNodeIsolated PaxosNodeNotReady PaxosWritesRefused PaxosClusterUnmonitored
-PaxosTimerDropped PaxosUpgradeHookFailed PaxosDataFilesLost
+PaxosTimerDropped PaxosUpgradeHookFailed PaxosDataFilesLost PaxosBackupMissing PaxosExporterDown
 """
 
 
@@ -91,6 +91,7 @@ def test_alert_follows_conventions(alert: AlertRule) -> None:
 def test_every_alert_has_a_runbook() -> None:
     text = (ROOT / RUNBOOK_URL).read_text(encoding="utf-8")
     sections = re.findall(r"^## (\w+)\n\n\*\*Clients:\*\* ", text, re.MULTILINE)
+    sections.remove("PaxosTestAlert")  # The playbooks send it, so it has no rule.
     assert {f"{RUNBOOK_URL}#{name.lower()}" for name in sections} == {
         runbook_url(alert, RUNBOOK_URL) for alert in ALERTS
     }
