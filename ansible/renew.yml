@@ -14,13 +14,13 @@
   gather_facts: false
   become: true
   tags: [always]
+  vars:
+    preflight_starts_nodes: false
   tasks:
     - name: Run host preflight checks
       ansible.builtin.include_role:
         name: cluster
         tasks_from: preflight_hosts
-      vars:
-        preflight_starts_nodes: false
 
 - name: Run cluster preflight checks
   hosts: paxosnodes

@@ -23,7 +23,8 @@
     cluster_problems: >-
       {{ cluster_plan.problems
          + cluster_results | machine_problems(cluster_inventory_hosts, groups, cluster_python_archive | length > 0,
-                                              cluster_allow_network_storage | bool, cluster_allow_temporary_storage | bool, starts_nodes=cluster_starts_nodes) }}
+                                              cluster_allow_network_storage | bool, cluster_allow_temporary_storage | bool,
+                                              starts_nodes=cluster_starts_nodes) }}
     cluster_starts_nodes: >-
       {{ preflight_starts_nodes | default(true) and 'nodes' not in ansible_skip_tags and ansible_run_tags | intersect(['all', 'nodes']) | length > 0 }}
   when: cluster_problems | length > 0
