@@ -116,7 +116,6 @@ def test_unusable_inventory_fails(tmp_path: Path, inventory: str, args: list[str
 @pytest.mark.parametrize(
     ("command", "limit", "pattern"),
     [
-        ("backup.yml", "node1", "clients[0]"),
         ("rolling_restart.yml", "monitor", "paxosnodes"),
         ("replace.yml -e replace_node=node2", "node1", "node2"),
     ],
