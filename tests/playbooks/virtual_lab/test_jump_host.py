@@ -141,6 +141,8 @@ def test_bank_demonstration_works_through_the_printed_tunnel(run: Run, carol: Gr
             output = run("bash", "-c", f"exec 2>&1\ncd {ROOT}\n{SCRIPT_PREAMBLE}{script}")
             assert output.count("account 7007: balance 150") == 4
             assert "redirected to node 3" in output
+            assert "connected to node 2" in output.rpartition("balance 150")[2], "the benchmark saw no failover"
+            assert "all nodes agree" in output
             assert f"Dashboard: {printed['Grafana']}/d/" in output
             assert_printed_login_is_required(run, summary, printed["Grafana"])
             benchmark, failover_test = count_requests()
