@@ -52,6 +52,9 @@ FILE_BYTES_MAX = 50_000_000
 ENTRY_OVERHEAD_BYTES = 100
 """What an entry costs in addition to its text, so that the size limit also bounds a log of empty lines."""
 
+STATUS_CODES = (0, 4)
+"""`paxosctl status` exits with 4 if the cluster is unavailable. Its output is then complete, and says why."""
+
 MONITORING_PACKAGES = ("prometheus*", "grafana*")
 UNIT_PROPERTIES = "Id,ActiveState,StatusText,MainPID,NRestarts,Result"
 
@@ -240,8 +243,8 @@ def collect_logs(params: dict[str, Any]) -> tuple[dict[str, str], list[str]]:
 # Other files
 
 
-def run(*command: str) -> bytes:
-    """Return the output of a command.
+def run(*command: str, codes: tuple[int, ...] = (0,)) -> bytes:
+    """Return the output of a command, which succeeds if it exits with one of `codes`.
 
     Raises:
         CollectionError: It failed or timed out.
@@ -251,7 +254,7 @@ def run(*command: str) -> bytes:
         result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=TIMEOUT_S, check=False)
     except subprocess.TimeoutExpired as error:
         raise CollectionError(f"no result after {TIMEOUT_S} s", error.stdout or b"") from None
-    if result.returncode:
+    if result.returncode not in codes:
         reason = " ".join(result.stderr.decode(errors="replace").split())[-500:]
         raise CollectionError(reason or f"exit status {result.returncode}", result.stdout)
     return result.stdout
@@ -325,14 +328,15 @@ def plan_files(params: dict[str, Any]) -> dict[str, Callable[[], bytes]]:
             if os.path.lexists(path):
                 files[name] = partial(read_file, path)
         if "client.cluster.yml" in files:
-            files["status.json"] = partial(paxosctl, "--output=json", "status")
+            files["status.json"] = partial(paxosctl, "--output=json", "status", codes=STATUS_CODES)
         for page in ("targets", "rules", "alerts") if params["prometheus_port"] else ():
             url = f"http://127.0.0.1:{params['prometheus_port']}/api/v1/{page}"
             files[f"prometheus-{page}.json"] = partial(fetch, url)
     if "recording" in parts:
         files["recording.html"] = partial(paxosctl, "export-recording", "-")
     if "cluster" in parts:
-        files.update({f"{command}.txt": partial(paxosctl, command) for command in ("status", "events", "audit")})
+        files.update({f"{command}.txt": partial(paxosctl, command) for command in ("events", "audit")})
+        files["status.txt"] = partial(paxosctl, "status", codes=STATUS_CODES)
         files["members.txt"] = partial(paxosctl, "member", "list")
         files.update({f"metrics-node{node}.txt": partial(paxosctl, "metrics", node) for node in params["node_ids"]})
     return files
