@@ -145,17 +145,15 @@ def run_logged(command: Sequence[str | Path], log: Path) -> None:
 
 @contextmanager
 def exclusive_lock() -> Iterator[None]:
-    """Hold the host-wide lock that serializes `up` and `down`.
-
-    Raises:
-        LabError: Another process holds the lock.
-    """
-    RUN_DIR.mkdir(mode=0o755, parents=True, exist_ok=True)
-    with (RUN_DIR / "lock").open("w") as file:
+    """Hold the host-wide lock that serializes `up` and `down`, after waiting for it if necessary."""
+    # The file is outside RUN_DIR. `down` removes that, and a waiting process would then lock a deleted file.
+    with RUN_DIR.with_suffix(".lock").open("w") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise LabError("another paxoslab is running; wait for it to finish") from None
+            print("paxoslab: waiting for another paxoslab to finish", file=sys.stderr)
+            fcntl.flock(file, fcntl.LOCK_EX)
+        RUN_DIR.mkdir(mode=0o755, exist_ok=True)
         yield
 
 

@@ -84,8 +84,8 @@ def _down(options: argparse.Namespace, report: Callable[[str], None]) -> None:
             remove_images(report)
         if STATE_DIR.is_dir() and not any(STATE_DIR.iterdir()):
             STATE_DIR.rmdir()
-    if not any(path.is_dir() for path in RUN_DIR.iterdir()):
-        shutil.rmtree(RUN_DIR)
+        if not any(path.is_dir() for path in RUN_DIR.iterdir()):
+            shutil.rmtree(RUN_DIR)
     report(f"removed the lab in {lab.subnet}")
 
 
