@@ -44,7 +44,7 @@
         cluster_revocations:
           read: "{{ cluster_readings | selectattr('cluster_reading.rc', 'eq', 0) | map(attribute='inventory_hostname') | intersect(groups['paxosnodes']) }}"
           problems: >-
-            {{ cluster_failed | map(attribute='inventory_hostname') | zip(cluster_errors) | map('join', ': ') }}
+            {{ cluster_failed | map(attribute='inventory_hostname') | zip(cluster_errors | map('regex_replace', '[.] .*', '')) | map('join', ': ') }}
       vars:
         cluster_failed: "{{ cluster_readings | rejectattr('cluster_reading.rc', 'eq', 0) }}"
         cluster_errors: >-
