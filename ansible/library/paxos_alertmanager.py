@@ -126,7 +126,7 @@ def check_config(port: int, path: str, webhook: str) -> None:
         return ""
 
     wait_for_server("Alertmanager", find_problem)
-    # A deployment may have been interrupted before its reload, and a reload by signal reports no failure.
+    # A deployment may have been interrupted between writing the file and the restart.
     loaded_at = read_metric(request(port, "/metrics"), "config_last_reload_success_timestamp_seconds")
     if loaded_at < os.path.getmtime(path):
         try:

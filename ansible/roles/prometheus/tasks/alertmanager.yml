@@ -10,7 +10,7 @@
         backup: true
         validate: "{{ prometheus_amtool }} check-config %s"
   when: prometheus_has_alertmanager
-  notify: Reload Alertmanager
+  notify: Restart Alertmanager # A reload could give the webhook's URL to a process whose log is not yet filtered.
 
 - name: Write the standalone Alertmanager's unit
   paxos_files:

@@ -48,6 +48,11 @@
              + [prometheus_alertmanager_override | dirname] | absent_files(if_empty=true) }}
       when: "'prometheus-alertmanager' in prometheus_packages"
 
+    - name: Reload systemd
+      ansible.builtin.systemd_service:
+        daemon_reload: true
+      when: "'prometheus-alertmanager' in prometheus_packages"
+
     - name: Purge the Prometheus and Alertmanager packages
       paxos_apt:
         name: "{{ prometheus_packages }}"

@@ -87,7 +87,6 @@ prometheus_alertmanager_service:
     {{ ['/bin/bash', prometheus_alertmanager_wrapper.path,
         prometheus_alertmanager_executable, '--config.file=' ~ prometheus_alertmanager_directory ~ '/alertmanager.yml',
         '--storage.path=' ~ prometheus_alertmanager_directory ~ '/data', '--log.level=warn'] + prometheus_alertmanager_flags }}
-  settings: {ExecReload: /bin/sh -c "kill -HUP $$MAINPID"}
   trusted_accounts: ["{{ prometheus_user }}"]
   system_settings: {User: "{{ prometheus_user }}"}
   is_permanent: true
