@@ -41,4 +41,4 @@ argument_specs:
         description: Hosts that may join an existing cluster with an empty data directory. Set it only on the command line.
       paxosnode_restore_from:
         type: str
-        description: The backup or export on the controller that restore.yml restores, instead of the newest backup on the hosts. Set it only on the command line.
+        description: A backup or export on the controller for restore.yml, which otherwise takes the newest backup. Set it only on the command line.

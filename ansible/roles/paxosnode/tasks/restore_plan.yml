@@ -29,7 +29,7 @@
   when: paxosnode_verified.rc | default(0) != 0
   run_once: true
 
-- name: Describe the backup
+- name: Describe the backup # noqa: var-naming[no-role-prefix] (the playbooks and several roles read it)
   ansible.builtin.set_fact:
     restore_backup:
       path: "{{ paxosnode_backup_path }}"
