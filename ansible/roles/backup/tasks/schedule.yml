@@ -36,13 +36,15 @@
     name: "{{ backup_service.argv[0] }}"
     special_time: "{{ backup_job.calendar }}"
     job: "{{ cluster_cron_control }} start {{ cluster_layout.units[backup_job.name] }}"
+  register: backup_cron
+  ignore_errors: true # the backup is still taken, and the next task reports this
   when: backup_uses_cron and backup_can_schedule
 
 - name: Report that the job cannot have its schedule
   ansible.builtin.debug:
     msg: >-
       WARNING: {{ 'The schedule stays ' ~ backup_runs if backup_runs else 'The job runs only now' }}. Without systemd, scheduling it
-      requires cron on {{ inventory_hostname }}, and a backup_schedule of hourly, daily, weekly or monthly.
+      requires a working cron on {{ inventory_hostname }}, and a backup_schedule of hourly, daily, weekly or monthly.
   when: backup_runs != backup_job.calendar
 
 - name: Report the settings

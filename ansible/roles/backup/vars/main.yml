@@ -36,8 +36,9 @@ backup_timer: "{{ cluster_layout.units[backup_job.name] | regex_replace('service
 backup_uses_cron: "{{ cluster_layout.manager == 'daemon' }}"
 backup_cron_schedules: [hourly, daily, weekly, monthly]
 backup_can_schedule: "{{ not backup_uses_cron or ('crontab' in cluster_machine.facts.commands and backup_job.calendar in backup_cron_schedules) }}"
-# The schedule on which the job really runs. If cron cannot express the named one, an existing entry stays.
-backup_runs: "{{ backup_job.calendar if backup_can_schedule else backup_job.installed.schedule | default('') }}"
+# The schedule on which the job really runs. If cron cannot take the named one, an existing entry stays.
+backup_runs: >-
+  {{ backup_job.calendar if backup_can_schedule and backup_cron | default({}) is not failed else backup_job.installed.schedule | default('') }}
 backup_is_deployed: >-
   {{ cluster_machine.facts is defined and (cluster_machine.facts.client_config or cluster_machine.facts.config) | length > 0 }}
 backup_units: "{{ ['paxos-backup', 'paxos-backup-verify'] | map('extract', cluster_layout.units) }}"

@@ -88,7 +88,9 @@ def list_backups(directory: Path, cluster: str) -> tuple[list[Backup], list[Path
 
 def sort_newest_first(backups: Iterable[Backup], superseded: Container[str]) -> list[Backup]:
     """Order backups, given the incarnations that are known to be superseded."""
-    return sorted(backups, key=lambda backup: (backup.incarnation not in superseded, backup.position), reverse=True)
+    return sorted(
+        backups, key=lambda each: (each.incarnation not in superseded, each.position, each.path), reverse=True
+    )
 
 
 def find_newest(backups: Iterable[Backup], superseded: Container[str]) -> tuple[Backup | None, list[Backup]]:
