@@ -99,7 +99,9 @@
       ansible.builtin.include_role:
         name: node_exporter
         tasks_from: certificate
-      when: "'paxos-node-exporter' in cluster_machine.facts.units or cluster_machine.facts.package_owners.node_exporter == cluster_name | string"
+      when: >-
+        'paxos-node-exporter' in cluster_machine.facts.units
+        or cluster_machine.facts.package_owners.node_exporter == cluster_name | default('lab') | string
 
 - name: Install the Prometheus certificate
   hosts: monitoring

@@ -69,7 +69,7 @@ class Deployment:
         return output
 
     def read_balance(self) -> int:
-        with connect(self.service_config, timeout=60) as bank:
+        with connect(self.service_config, "bank", timeout=60) as bank:
             return bank.balance(SAVED_ACCOUNT)
 
 
@@ -109,7 +109,7 @@ def service_under_load(config: Path) -> Iterator[list[type[Exception]]]:
             except PaxosError as error:
                 errors.append(type(error))
 
-    with connect(config, timeout=10) as bank:
+    with connect(config, "bank", timeout=10) as bank:
         thread = threading.Thread(target=deposit)
         thread.start()
         try:
@@ -143,7 +143,7 @@ def test_service_works_with_the_printed_commands(deployment: Deployment) -> None
     output = deployment.follow("Give a service a certificate")
     commands = "\n".join(re.findall(r"(?m)^ +((?:mkdir|\(cd|ansible-vault) .*shop-lab-credentials.*)", output))
     deployment.shell(commands.replace(str(Path.home() / "shop-lab-credentials"), str(deployment.directory / "shop")))
-    with connect(deployment.service_config, timeout=60) as bank:
+    with connect(deployment.service_config, "bank", timeout=60) as bank:
         bank.deposit(SAVED_ACCOUNT, 100)
 
 
@@ -174,7 +174,7 @@ def test_lost_data_is_restored_with_one_command(run: Run, deployment: Deployment
 
 
 def test_running_cluster_is_restored_only_from_a_good_backup(run: Run, deployment: Deployment, tmp_path: Path) -> None:
-    with connect(deployment.service_config, timeout=60) as bank:
+    with connect(deployment.service_config, "bank", timeout=60) as bank:
         bank.deposit(SAVED_ACCOUNT, 1)
     restore = "ansible-playbook ansible/restore.yml --tags nodes -e confirm=lab -e paxosnode_restore_from="
     before = node_pids(run, "paxosnode@lab")
