@@ -42,7 +42,7 @@ def add_webhook(text: str, url: str) -> str:
     """
     if not url:
         return text
-    config = yaml.compose(text, yaml.SafeLoader)
+    config: Any = yaml.compose(text, yaml.SafeLoader)
     test_route = {
         "receiver": TEST_RECEIVER,
         "matchers": ['alertname="PaxosTestAlert"'],
