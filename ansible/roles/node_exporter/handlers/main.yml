@@ -1,4 +1,9 @@
 ---
+# systemd does not report a loaded unit as outdated when it gets its first override, so the restart would not load that.
+- name: Load the node exporter's override
+  ansible.builtin.systemd_service:
+    daemon_reload: true
+
 - name: Restart the node exporter
   paxos_service:
     layout: "{{ cluster_layout }}"

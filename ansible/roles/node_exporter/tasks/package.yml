@@ -19,7 +19,7 @@
           [Service]
           Restart=always
           RestartSec=5
-  notify: Restart the node exporter
+  notify: [Load the node exporter's override, Restart the node exporter]
 
 - name: Install the node exporter
   paxos_apt:
