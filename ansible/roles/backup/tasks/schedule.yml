@@ -49,10 +49,10 @@
 
 - name: Report the settings
   ansible.builtin.debug:
-    msg: >-
-      {{ inventory_hostname }} keeps backups in {{ backup_dir }}. Retention: {{ backup_retention_count }}. Schedule: {{ backup_runs or 'none' }}.
-      {{- ([''] + backup_changed) | join(' ') }}
+    msg: "{{ ([backup_summary] + backup_changed) | join(' ') }}"
   vars:
+    backup_summary: >-
+      {{ inventory_hostname }} keeps backups in {{ backup_dir }}. Retention: {{ backup_retention_count }}. Schedule: {{ backup_runs or 'none' }}.
     backup_changed: "{{ backup_state.installed | backup_changes({'dir': backup_dir, 'schedule': backup_runs, 'retention_count': backup_retention_count}) }}"
   changed_when: backup_changed | length > 0
   when: not backup_verifies

@@ -11,7 +11,8 @@
     backup_chosen: "{{ backup_wanted }}"
     backup_available: "{{ backup_wanted | select('in', backup_inspected) }}"
   vars:
-    backup_inspected: "{{ ansible_play_hosts | map('extract', hostvars) | selectattr('backup_state.installed', 'defined') | map(attribute='inventory_hostname') }}"
+    backup_inspected: >-
+      {{ ansible_play_hosts | map('extract', hostvars) | selectattr('backup_state.installed', 'defined') | map(attribute='inventory_hostname') }}
     backup_with_job: "{{ backup_inspected | map('extract', hostvars) | selectattr('backup_state.installed') | map(attribute='inventory_hostname') }}"
     backup_candidates: "{{ backup_hosts or groups | choose_backup_hosts(backup_with_job) }}"
     # A host without the job has no backups to verify, unless no host has it.
