@@ -119,7 +119,9 @@ class SecretStore:
         return [name for name in self.contents if Kind.of(name) is kind]
 
     def _find_own_encryption(self, kind: Kind) -> Encryption | None:
-        return next((self.encryptions[name] for name in self._list(kind) if name in self.encryptions), None)
+        # A service's key may have a password that the other operators lack, so the keys that all of them need go first.
+        names = sorted(self._list(kind), key=lambda name: not name.startswith(("node-", "operator.")))
+        return next((self.encryptions[name] for name in names if name in self.encryptions), None)
 
     def _find_encryption(self, wanted: Kind) -> Encryption | None:
         """Return how to encrypt a new secret, or None if it follows plaintext or has no precedent."""

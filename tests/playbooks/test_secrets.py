@@ -181,6 +181,22 @@ def test_services_are_issued_and_renewed_until_they_leave_the_list(controller: C
     assert controller.read_files()["shop.crt"] != after["shop.crt"]
 
 
+def test_password_of_a_service_neither_spreads_nor_blocks_the_others(controller: Controller) -> None:
+    controller.run_vault("encrypt", "*.key")
+    controller.play(controller.vault_option, services=["api"])
+    (controller.directory / "api-password").write_text("the service's own\n")
+    own = f"api@{controller.directory}/api-password"
+    key = controller.certs / "api.key"
+    run(find_program("ansible-vault"), "rekey", controller.vault_option, f"--new-vault-id={own}", str(key), code=0)
+    nodes = [{"id": node, "names": []} for node in (1, 2, 3)]
+    controller.play(controller.vault_option, f"--vault-id={own}", nodes=nodes, services=["api"])
+    assert (controller.certs / "node-3.key").read_text().startswith("$ANSIBLE_VAULT;1.2;AES256;team\n")
+    before = controller.read_files()
+    assert "locked_services: - api" in controller.play(controller.vault_option, renew=True, services=["api"])
+    after = controller.read_files()
+    assert (after["api.crt"], after["node-1.crt"] != before["node-1.crt"]) == (before["api.crt"], True)
+
+
 def test_revoked_certificate_is_replaced(controller: Controller) -> None:
     issued_ms = load_credentials(controller.certs / "operator.crt").principal.issued_ms
     (controller.certs / "ca.cutoffs").write_text(f"operator revoked {issued_ms}\n")

@@ -143,14 +143,16 @@ class ActionModule(ActionBase):  # type: ignore[misc]  # Ansible is untyped.
         existing = set(store.contents)
         identities = [(NODE, str(node["id"])) for node in options["nodes"]]
         identities += [(USER, user) for user in options["users"]]
+        # Only a service's own team may know the password of its key. That must not block the other certificates.
+        locked_services = [name for name in service_names if f"{name}.key" in store.locked]
+        open_services = [name for name in service_names if name not in locked_services]
         needed_keys = set()
         try:
-            fill_copy(copy, store, [*options["users"], *service_names])
-            issued = self._issue(copy, options, service_names) if options["cluster"] else []
+            fill_copy(copy, store, [*options["users"], *open_services])
+            issued = self._issue(copy, options, open_services) if options["cluster"] else []
             needed_keys = {check_identity(copy, kind, name).with_suffix(".key") for kind, name in identities}
-            for name in service_names if options["cluster"] else ():
-                if f"{name}.key" not in store.locked:  # Only the service's own team may know that password.
-                    check_identity(copy, USER, name)
+            for name in open_services if options["cluster"] else ():
+                check_identity(copy, USER, name)
             is_changed = self._save(store, copy, options)
         except (IdentityError, OSError) as error:
             raise AnsibleActionFail(describe_problem(error, store, copy)) from None
@@ -165,6 +167,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]  # Ansible is untyped.
             "replaced": [f"{name}.crt" for name in issued if f"{name}.crt" in existing],
             "issued": issued,
             "services": services,
+            "locked_services": locked_services,
             "unlisted": sorted(
                 name for name in others - {*BUILT_IN_USERS, *service_names} if read_issue_times(copy, name)
             ),
