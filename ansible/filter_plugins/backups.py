@@ -25,11 +25,14 @@ def newest_backup(found: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
     return max(candidates, key=lambda each: (each["incarnation"] not in superseded, list(each["position"])), default={})
 
 
-def choose_backup_hosts(groups: Mapping[str, list[str]], with_job: list[str]) -> list[str]:
+def choose_backup_hosts(groups: Mapping[str, list[str]], with_job: list[str], unknown: Iterable[str] = ()) -> list[str]:
     """Return the hosts that take backups: those that already do, and further ones until there are two.
 
-    The first client is preferred, and then a host that would not lose a replica together with its backups.
+    The first client is preferred, and then a host that would not lose a replica together with its backups. The
+    `unknown` hosts could not be inspected. One of them may be the second host, so no other takes its place.
     """
+    if 0 < len(with_job) < COPIES and (absent := list(unknown)):
+        return with_job + absent
     nodes = groups["paxosnodes"]
     clients = groups.get("clients", [])
     preferred = clients[:1] + [host for host in clients if host not in nodes] + clients + nodes

@@ -141,6 +141,12 @@ def test_two_hosts_take_backups(clients, with_job, expected):
     assert backups.choose_backup_hosts({"clients": clients, "paxosnodes": ["n1", "n2"]}, with_job) == expected
 
 
+def test_host_that_is_down_is_not_replaced_by_a_third():
+    groups = {"clients": ["monitor"], "paxosnodes": ["n1", "n2", "n3"]}
+    assert backups.choose_backup_hosts(groups, ["n2"], ["n3"]) == ["n2", "n3"]
+    assert backups.choose_backup_hosts(groups, ["n1", "n2"], ["n3"]) == ["n1", "n2"]
+
+
 def make_host(count=0, named=None, **installed):
     return {"backup_state": {"installed": installed, "directory": installed.get("dir", ""), "count": count}} | (
         named or {}

@@ -21,6 +21,26 @@
     msg: backup_retention_count is {{ backup_retention_count }}; it must be 1 or more. No changes were made.
   when: backup_retention_count | int < 1
 
+- name: Find out whether the command line names the retention
+  ansible.builtin.set_fact:
+    backup_retention_is_given: "{{ backup_retention_count != '' }}"
+  vars:
+    backup_retention_count: "" # only -e and a role's parameters override a task's variables
+
+# The inventory may be older than an earlier -e, and taking a backup must not delete what that has asked to keep.
+- name: Keep a retention that is higher than the inventory's
+  when: not backup_retention_is_given and backup_retention_count | int < backup_state.installed.retention_count | default(0)
+  block:
+    - name: Report that the retention is not lowered
+      ansible.builtin.debug:
+        msg: >-
+          WARNING: {{ inventory_hostname }} goes on keeping {{ backup_state.installed.retention_count }} backups, although the inventory says
+          {{ backup_retention_count }}. To delete the others, run backup.yml with -e backup_retention_count={{ backup_retention_count }}.
+
+    - name: Keep the installed retention
+      ansible.builtin.set_fact:
+        backup_retention_count: "{{ backup_state.installed.retention_count }}"
+
 - name: Check the backup directory
   ansible.builtin.import_role:
     name: cluster

@@ -14,7 +14,10 @@
     backup_inspected: >-
       {{ ansible_play_hosts | map('extract', hostvars) | selectattr('backup_state.installed', 'defined') | map(attribute='inventory_hostname') }}
     backup_with_job: "{{ backup_inspected | map('extract', hostvars) | selectattr('backup_state.installed') | map(attribute='inventory_hostname') }}"
-    backup_candidates: "{{ backup_hosts or groups | choose_backup_hosts(backup_with_job) }}"
+    backup_unknown: >-
+      {{ (groups.get('clients', []) + groups['paxosnodes']) | unique | map('extract', hostvars)
+         | rejectattr('cluster_machine.facts', 'defined') | map(attribute='inventory_hostname') }}
+    backup_candidates: "{{ backup_hosts or groups | choose_backup_hosts(backup_with_job, backup_unknown) }}"
     # A host without the job has no backups to verify, unless no host has it.
     backup_wanted: >-
       {{ backup_candidates | reject('in', backup_inspected | difference(backup_with_job)) if backup_verifies and backup_with_job
