@@ -1,9 +1,10 @@
 ---
 # Replace the cluster's data with a backup, whether the cluster is running, dead or not deployed at all. The backup is checked
 # first, and the old data is set aside on each node. The CA, the clients' credentials and the backup timers stay as they are.
-# Without confirm=NAME, the playbook only says what it would do. If it is interrupted, run it again.
+# Without confirm=NAME, it only says what it would do, unless a file is named and the cluster was never deployed.
+# If it is interrupted, run it again.
 #
-#   ansible-playbook ansible/restore.yml -e confirm=NAME                                  the newest intact backup on the hosts
+#   ansible-playbook ansible/restore.yml -e confirm=NAME                                  the newest intact backup
 #   ansible-playbook ansible/restore.yml -e confirm=NAME -e paxosnode_restore_from=FILE   a file on the controller
 
 - name: Check the inventory

@@ -66,9 +66,9 @@ def describe_backup(path: str, header: Mapping[str, Any], origin: Mapping[str, A
     Args:
         path: The file.
         header: The JSON output of `paxosctl backup --verify`, which is empty for an export.
-        origin: The `host` and the `path` from which the file was fetched, if it was.
+        origin: The `host` and the `path` at which the file was found, unless the user has named it.
     """
-    name = f"{origin['host']}:{origin['path']}" if origin else path
+    name = f"{origin['path']} on {origin['host']}" if origin else path
     if not header:
         return f"{name}, an export"
     taken = datetime.fromtimestamp(header["wall_time_ms"] / 1000).astimezone().isoformat(timespec="seconds")

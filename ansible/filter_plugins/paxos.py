@@ -437,8 +437,8 @@ def change_problems(
         if any(change.startswith(f"{key}: ") for change in changes):
             return [
                 f"the nodes' data was written with different settings, which cannot change ({summary}); "
-                "undo the change in the inventory. The only other way is a new cluster: take a backup, delete the "
-                "cluster and its data with destroy.yml, and then run restore.yml or deploy.yml"
+                "undo the change in the inventory. The only other way is a new cluster: run backup.yml, delete the "
+                "cluster and its data with destroy.yml, and then run restore.yml with the file that backup.yml named"
             ]
     if any(change.startswith(INITIAL_KEYS) for change in changes):
         return [
@@ -488,6 +488,9 @@ def bootstrap_problems(
         finding = f"{_hosts_have(with_data)} data. Add the new nodes first, then remove the old."
     elif have_run := [host for host, facts in known.items() if _has_run(facts)]:
         finding = f"{_hosts_have(have_run)} run before. Are the disks mounted?"
+    elif are_clients := [host for host, facts in known.items() if facts["client_config"]]:
+        # Clients are configured only once the nodes are ready. Their backup timers would soon replace the real backups.
+        finding = f"{_hosts_have(are_clients)} a client configuration of this cluster. Are these the right nodes?"
     elif os.path.exists(record):
         finding = (
             f"{os.path.normpath(record)} records that the cluster was deployed. Are the disks mounted, and are the "

@@ -27,7 +27,7 @@ description:
   - This module changes nothing, and needs neither a release nor a running cluster.
   - It returns the settings of the C(installed) backup job, which are empty if there is none, the C(directory) of the
     installed jobs, and the C(count) of the files that a job with I(tag) has left in the directory that it would use.
-  - With I(find), it also returns the C(newest) intact backup or none, and the paths of newer C(damaged) ones.
+  - With I(find), it also returns the C(newest) intact backup or none, and the C(damaged) ones that may be newer.
 options:
   name: {description: The cluster's name., type: str, required: true}
   layout: {description: The host's layout as returned by paxos_facts., type: dict, required: true}
@@ -90,11 +90,12 @@ def read_installed(layout: Layout, job: str, crontab: str) -> Settings:
 
 
 def find_candidate(directories: set[Path], cluster: str) -> tuple[Candidate | None, list[str]]:
-    """Return the newest intact backup in any of the directories, and the paths of newer ones that are damaged."""
-    backups = [backup for directory in directories for backup in catalog.list_backups(directory, cluster)[0]]
+    """Return the newest intact backup in any of the directories, and the damaged ones that may be newer."""
+    listings = [catalog.list_backups(directory, cluster) for directory in sorted(directories)]
+    backups = [backup for readable, _ in listings for backup in readable]
     superseded = {name for directory in directories for name in catalog.read_superseded(directory, cluster)}
     newest, damaged = catalog.find_newest(backups, superseded)
-    paths = [str(backup.path) for backup in damaged]
+    paths = [str(backup.path) for backup in damaged] + [str(path) for _, unreadable in listings for path in unreadable]
     if newest is None:
         return None, paths
     taken = datetime.fromtimestamp(newest.time_ms / 1000, timezone.utc)  # noqa: UP017 - Python 3.9 has no datetime.UTC

@@ -166,7 +166,7 @@ class Data(TypedDict):
     entries: list[str]
     has_log: bool
     identity: DataIdentity | None  # None without a readable log.
-    set_aside: list[str]  # The earlier data directories that a replacement or a restore has kept.
+    set_aside: list[str]  # The earlier databases that a replacement or a restore has kept.
     restoring: str  # The digest of a backup whose restore is unfinished.
     free_mb: int
     mount: str
@@ -614,7 +614,7 @@ def inspect_data(directory: str, rules: list[CleanupRule]) -> Data:
         "entries": entries[:10],
         "has_log": "node.db" in entries,
         "identity": read_data_identity(directory),
-        "set_aside": sorted(glob.glob(f"{glob.escape(directory)}-until-*")),
+        "set_aside": sorted(glob.glob(f"{glob.escape(directory)}-until-*/node.db")),
         "restoring": read(f"{os.path.dirname(directory)}/restoring"),
         "free_mb": shutil.disk_usage(ancestor).free >> 20,
         "mount": mount,

@@ -21,7 +21,7 @@ destroy_data_files:
   - last_known_members.new
   - member_join_times.json
   - member_join_times.new
-destroy_data_directories: [data-until-*, trial] # besides data
+destroy_data_directories: [data-until-*, .restore-trial] # besides data
 
 destroy_release_files: [bin/**, lib/**, lib64, include/**, share/**, wheelhouse/**, pip.whl, pyvenv.cfg, .gitignore, .complete, source.json]
 destroy_trust_files: [certs/ca.crt, certs/ca.revoked, certs/ca.cutoffs]
@@ -104,7 +104,7 @@ destroy_directories:
   - path: "{{ cluster_layout.startup_dir }}"
     files: [ownership.py, grafana.env]
   - path: "{{ cluster_layout.node_dir }}"
-    files: "{{ destroy_trust_files + ['certs/node-*.crt', 'certs/node-*.key', 'cluster.yml', 'trial.yml', 'deployment.json'] }}"
+    files: "{{ destroy_trust_files + ['certs/node-*.crt', 'certs/node-*.key', 'cluster.yml', '.restore-trial.yml', 'deployment.json'] }}"
   - path: "{{ cluster_layout.client_dir }}"
     files: "{{ destroy_trust_files + destroy_client_files }}"
   - path: "{{ cluster_layout.base_dir }}"

@@ -48,8 +48,22 @@ def test_recorded_deployment_is_not_bootstrapped_again(tmp_path):
 
 
 def test_data_that_was_set_aside_shows_an_earlier_deployment():
-    machine = NEW_HOST | {"data": DATA | {"set_aside": ["data-until-20270101T000000Z"]}}
+    machine = NEW_HOST | {"data": DATA | {"set_aside": ["data-until-20270101T000000Z/node.db"]}}
     assert "node1 has run before" in paxos.bootstrap_problems({"node1": machine}, ["node1"], "lab")[0]
+
+
+def test_surviving_client_shows_an_earlier_deployment():
+    machines = {"node1": NEW_HOST, "monitor": NEW_HOST | {"client_config": "cluster: lab"}}
+    assert "monitor has a client configuration" in paxos.bootstrap_problems(machines, ["node1"], "lab")[0]
+
+
+def test_only_a_database_counts_as_data_that_was_set_aside(tmp_path):
+    """destroy.yml keeps an operator's own files, which would then block every deployment."""
+    module = load_module(ANSIBLE / "library/paxos_facts.py")
+    (tmp_path / "data-until-1.tar.gz").touch()
+    (tmp_path / "data-until-2").mkdir()
+    create(tmp_path / "data-until-3", "lab", 1)
+    assert module.inspect_data(f"{tmp_path}/data", [])["set_aside"] == [f"{tmp_path}/data-until-3/node.db"]
 
 
 def test_lost_majority_is_not_sent_to_join_without_a_quorum():

@@ -568,7 +568,7 @@ def test_bootstrap_does_not_replace_existing_cluster(
     name: str, cluster: str, has_log: bool, enabled: str, message: str
 ) -> None:
     machine = {"config": f"cluster: {cluster}", "data": DATA | {"has_log": has_log}, "unit": {"enabled": enabled}}
-    machine["has_daemon_log"] = False
+    machine |= {"has_daemon_log": False, "client_config": ""}
     problems = paxos.bootstrap_problems({"new": None, name: machine}, ["new"], "lab")
     assert [message in problem for problem in problems] == ([True] if message else [])
 

@@ -308,7 +308,8 @@ def test_new_cluster_is_restored_from_backup(run: Run, versions: Versions, tmp_p
             name,
             "sudo systemctl stop paxosnode@virtual && sudo rm -r /var/lib/paxosnode-virtual/data",
         )
-    run(*deploy, *versions["broken"], "-e", "confirm_older=release")  # That source tree has no history.
+    run(*deploy, code=2)  # The disks may only be unmounted, so this still needs the confirmation.
+    run(*deploy, *versions["broken"], "-e", "confirm=virtual confirm_older=release")  # That source tree has no history.
     after = json.loads(run("./paxoslab", "ssh", "monitor", f"{paxosctl} backup /tmp/again.backup"))
     assert after["digest"] == before["digest"]
 

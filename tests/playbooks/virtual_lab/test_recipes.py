@@ -151,7 +151,8 @@ def test_immediate_backup_keeps_the_schedule(run: Run, deployment: Deployment) -
     show = "systemctl cat paxos-backup@lab.timer paxos-backup@lab.service"
     deployment.follow("Schedule backups", "hourly", "minutely")
     before = run_on_monitor(run, show)
-    deployment.follow("Take a backup now")
+    deployment.set_variables({"backup_retention_count": 1})  # An inventory that is older than the command above.
+    assert "goes on keeping 48 backups" in " ".join(deployment.follow("Take a backup now").split())
     assert run_on_monitor(run, show) == before
     assert list_backups(run, "node1")
 
@@ -204,6 +205,7 @@ def test_logs_are_printed_and_collected(deployment: Deployment) -> None:
 
 def test_reinstalled_hosts_start_empty_only_after_destroy(run: Run, deployment: Deployment) -> None:
     """Only the controller's record shows that these nodes had a cluster."""
+    run_on_monitor(run, "rm /etc/paxos-twisted-lab/cluster.yml")
     files = f"{STATE_DIR} /etc/paxosnode-lab /etc/systemd/system/paxosnode@lab.service"
     for node in NODES:
         run("./paxoslab", "ssh", node, f"sudo systemctl disable --now paxosnode@lab && sudo rm -r {files}")

@@ -300,10 +300,10 @@ def test_interrupted_restore_of_a_fetched_backup_resumes(run: Run, bob: Group, t
     assert "restore.yml" in bob.play("deploy", code=2)
     restore = ("restore", "--tags", "nodes", "-e", f"paxosnode_restore_from={os.path.relpath(backup, ANSIBLE)}")
     run_as_root(run, "node3", f"touch {directories['node3']}/state/data")  # The restore fails on this host.
-    bob.play(*restore, code=2)
+    bob.play(*restore, "-e", "confirm=lab", code=2)
     run_as_root(run, "node3", f"rm {directories['node3']}/state/data")
     assert "a restore was interrupted" in bob.play("deploy", code=2)
-    bob.play(*restore)
+    bob.play(*restore, "-e", "confirm=lab")
     assert "balance 44" in run("bankclient", "balance", "4004", PAXOS_CONFIG=str(bob.config))
     assert "-e confirm=lab" in bob.play(*restore, code=2)
 

@@ -44,7 +44,7 @@
 
 - name: Check that the nodes trust the controller's CA
   ansible.builtin.assert:
-    that: cluster_others | length == 0 or deploy_stop_all | default(false) | bool
+    that: cluster_others | length == 0 or cluster_is_restoring or deploy_stop_all | default(false) | bool
     quiet: true
     fail_msg: >-
       The nodes trust a different CA than {{ cluster_authority }}, and nodes with different CAs reject each other. No changes

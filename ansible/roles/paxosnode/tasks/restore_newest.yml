@@ -1,10 +1,22 @@
 ---
-# Copy the newest intact backup on any of the play's hosts to the controller, and set paxosnode_fetched to the result.
+# Set paxosnode_newest to the newest intact backup on the play's hosts or on the controller, and copy it to the controller.
 
 - name: Look for backups
   ansible.builtin.import_role:
     name: backup
     tasks_from: find
+
+# The controller's copy may be the last one, or the only one in a directory that the hosts still know of.
+- name: Look for backups on the controller
+  paxos_backups:
+    name: "{{ cluster_name | string }}"
+    layout: "{{ cluster_layout | combine({'manager': '', 'unit_dir': paxosnode_fetch_dir, 'backup_dir': paxosnode_fetch_dir}) }}"
+    find: true
+  register: paxosnode_controller_search
+  delegate_to: localhost
+  run_once: true
+  vars:
+    ansible_connection: paxos_controller
 
 - name: Choose the newest backup
   ansible.builtin.set_fact:
@@ -15,10 +27,9 @@
 - name: Require a backup
   ansible.builtin.fail:
     msg: >-
-      None of {{ ansible_play_hosts | join(', ') }} has an intact backup of cluster {{ cluster_name }}. No changes were made.
-      {% for host, paths in paxosnode_damaged.items() %}On {{ host }}, these are damaged: {{ paths | join(', ') }}. {% endfor %}
+      There is no intact backup of cluster {{ cluster_name }} on {{ ansible_play_hosts | join(', ') }} or the controller. No changes were made.
+      {%- for host, paths in paxosnode_damaged.items() %} On {{ host }}, these are damaged: {{ paths | join(', ') }}.{% endfor %}
       Name the hosts' directory with -e backup_dir=DIRECTORY, or a file on the controller with -e paxosnode_restore_from=FILE.
-      {{ 'The controller has copies in %s.' | format(paxosnode_fetch_dir) if paxosnode_fetch_dir is directory else '' }}
   when: paxosnode_newest | length == 0
   run_once: true
 

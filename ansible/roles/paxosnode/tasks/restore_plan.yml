@@ -4,7 +4,8 @@
 - name: Locate the backup
   ansible.builtin.set_fact:
     paxosnode_backup_path: >-
-      {{ paxosnode_restore_from | expanduser | realpath if paxosnode_restore_from else hostvars[paxosnode_newest.host].paxosnode_fetched.dest }}
+      {{ paxosnode_restore_from | expanduser | realpath if paxosnode_restore_from
+         else hostvars[paxosnode_newest.host].paxosnode_fetched.dest if paxosnode_newest.host in ansible_play_hosts else paxosnode_newest.path }}
   run_once: true
 
 # An export can be checked only with its application's code, which the nodes do in restore_trial.yml.
@@ -36,6 +37,7 @@
       digest: "{{ paxosnode_digest }}"
       header: "{{ paxosnode_header }}"
       description: "{{ paxosnode_backup_path | describe_backup(paxosnode_header, paxosnode_newest | default({})) }}"
+      damaged: "{{ paxosnode_damaged | default({}) }}"
       replaced_hosts: "{{ paxosnode_machines | replaced_hosts(paxosnode_digest) }}"
       stranded_hosts: "{{ paxosnode_machines | stranded_hosts }}"
   vars:
@@ -64,15 +66,16 @@
   when:
     - cluster_security == 'tls' and cluster_authority is not exists
     - restore_backup.header.cluster | default('') == cluster_name | string or cluster_deployment_record is exists
-    - not restore_new_ca | default(false) | bool
+    - not restore_new_ca | default(false) | bool and confirm_ca is not defined
   run_once: true
 
+# Data directories that look empty may just be unmounted, so only a named file on new hosts needs no confirmation.
 - name: Require the cluster's name as confirmation
   ansible.builtin.fail:
     msg: |-
       This restores {{ restore_backup.description }}.
-      {% for host, paths in (paxosnode_damaged | default({})).items() %}
-      On {{ host }}, newer backups are damaged: {{ paths | join(', ') }}
+      {% for host, paths in restore_backup.damaged.items() %}
+      On {{ host }}, backups that may be newer are damaged: {{ paths | join(', ') }}
       {% endfor %}
       {% if restore_backup.replaced_hosts %}
       It stops cluster {{ cluster_name }}, and sets aside the data of {{ restore_backup.replaced_hosts | join(', ') }}.
@@ -84,5 +87,7 @@
       No changes were made. To proceed, pass the cluster's name: -e confirm={{ cluster_name }}
   when:
     - confirm | default('') | string != cluster_name | string
-    - confirm is defined or not paxosnode_restore_from or (restore_backup.replaced_hosts + restore_backup.stranded_hosts) | length > 0
+    - >-
+      confirm is defined or not paxosnode_restore_from or cluster_deployment_record is exists or restore_backup.replaced_hosts | length > 0
+      or cluster_machines.values() | selectattr('cluster') | list | length > 0
   run_once: true

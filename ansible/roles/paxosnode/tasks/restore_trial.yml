@@ -4,8 +4,8 @@
 
 - name: Restore the backup into a scratch directory
   vars:
-    paxosnode_restore_config: "{{ cluster_layout.node_dir }}/trial.yml"
-    paxosnode_trial_dir: "{{ cluster_layout.state_dir }}/trial"
+    paxosnode_restore_config: "{{ cluster_layout.node_dir }}/.restore-trial.yml"
+    paxosnode_trial_dir: "{{ cluster_layout.state_dir }}/.restore-trial"
   block:
     - name: Write the configuration of the trial
       paxos_files:

@@ -48,4 +48,14 @@
   vars:
     ansible_connection: paxos_controller
   when: cluster_deployment_record is not exists
+  register: paxosnode_recorded
+  failed_when: false # a CI job may get the directory read-only, and the deployment must not stop halfway
+  run_once: true
+
+- name: Warn that the deployment is not recorded
+  ansible.builtin.debug:
+    msg: >-
+      WARNING: {{ cluster_deployment_record | normpath }} cannot be written: {{ paxosnode_recorded.msg | default('') }}. Until it exists,
+      deploy.yml would create an empty cluster if all hosts were reinstalled. Run deploy.yml once where cluster_cert_dir is writable.
+  when: cluster_deployment_record is not exists and not ansible_check_mode
   run_once: true

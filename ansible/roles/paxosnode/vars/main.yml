@@ -20,7 +20,8 @@ paxosnode_key: "{{ paxosnode_cert | regex_replace('crt$', 'key') }}"
 paxosnode_restore_marker: "{{ cluster_layout.state_dir }}/restoring"
 # paxosctl recognizes an export by its suffix.
 paxosnode_restore_copy: "{{ cluster_layout.state_dir }}/restoring{{ '.jsonl' if restore_backup.path.endswith('.jsonl') else '.copy' }}"
-paxosnode_searches: "{{ ansible_play_hosts | map('extract', hostvars, 'backup_found') }}"
+paxosnode_searches: >-
+  {{ ansible_play_hosts | map('extract', hostvars, 'backup_found') + [paxosnode_controller_search | combine({'host': 'the controller'})] }}
 # Ansible deletes its temporary directory when it exits.
 paxosnode_fetch_dir: >-
   {{ backup_fetch_dir | expanduser | realpath if backup_fetch_dir else lookup('ansible.builtin.config', 'DEFAULT_LOCAL_TMP') ~ '/backups' }}
