@@ -11,7 +11,7 @@
         argv: >-
           {{ paxosnode_as_user
              + [cluster_home ~ '/bin/paxosctl', '--config', cluster_node_config, '--output=json', 'backup', '--stale', paxosnode_memory_file] }}
-      register: paxosnode_memory
+      register: paxosnode_saved_memory
       changed_when: true
       failed_when: false
 
@@ -19,8 +19,8 @@
       ansible.builtin.fail:
         msg: >-
           The memory of {{ restore_backup.stranded_hosts | join(', ') }} may be the last copy of the newest data, and saving it failed:
-          {{ paxosnode_memory.stderr }}. No node was stopped. If you do not need that data, stop these nodes and run this playbook again.
-      when: paxosnode_memory.rc | default(0) != 0
+          {{ paxosnode_saved_memory.stderr }}. No node was stopped. If you do not need that data, stop these nodes and run this playbook again.
+      when: paxosnode_saved_memory.rc | default(0) != 0
 
 # A reboot must not start a node before all of them have the backup. start.yml enables them again.
 - name: Stop and disable the node
