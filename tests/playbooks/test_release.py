@@ -68,12 +68,13 @@ def test_release_id_depends_on_the_contents_of_extra_wheels(tmp_path: Path) -> N
 def test_controller_ignores_become(tmp_path: Path) -> None:
     """Extra variables override everything that a task can set."""
     play = tmp_path / "play.yml"
-    variables = {"cluster_cert_dir": str(tmp_path / "certs")}
-    play.write_text(json.dumps([{"hosts": "all", "vars": variables, "tasks": [include("remove_certificates")]}]))
-    (tmp_path / "certs").mkdir()
+    load_plugins = {"import_role": {"name": "cluster", "tasks_from": "cleanup"}, "when": False}
+    write = {"command": f"touch {tmp_path}/written", "delegate_to": "localhost"}
+    tasks = [load_plugins, write | {"vars": {"ansible_connection": "paxos_controller"}}]
+    play.write_text(json.dumps([{"hosts": "all", "tasks": tasks}]))
     become = "ansible_become=true ansible_become_user=nobody ansible_become_exe=/bin/false"
     run(find_program("ansible-playbook"), "-i", "node1,", str(play), "-e", become, code=0)
-    assert not (tmp_path / "certs").exists()
+    assert (tmp_path / "written").exists()
 
 
 def test_failover_test_loads_a_custom_application_on_the_controller(tmp_path: Path) -> None:
