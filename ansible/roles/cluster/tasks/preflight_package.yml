@@ -11,8 +11,9 @@
         update_cache: true
       changed_when: false
 
+    # If imported tasks were skipped, they would still register their result in place of the host's facts.
     - name: Inspect the packages again
-      ansible.builtin.import_tasks: facts.yml
+      ansible.builtin.include_tasks: facts.yml
 
 # The ports of a standalone server differ, and the other checks have already used them, so this run cannot switch.
 - name: Refuse a package that is missing or too old
