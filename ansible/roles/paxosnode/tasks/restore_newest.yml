@@ -26,9 +26,11 @@
 
 - name: Require a backup
   ansible.builtin.fail:
-    msg: >-
+    msg: |-
       There is no intact backup of cluster {{ cluster_name }} on {{ ansible_play_hosts | join(', ') }} or the controller. No changes were made.
-      {%- for host, paths in paxosnode_damaged.items() %} On {{ host }}, these are damaged: {{ paths | join(', ') }}.{% endfor %}
+      {% for host, paths in paxosnode_damaged.items() %}
+      On {{ host }}, these are damaged: {{ paths | join(', ') }}
+      {% endfor %}
       Name the hosts' directory with -e backup_dir=DIRECTORY, or a file on the controller with -e paxosnode_restore_from=FILE.
   when: paxosnode_newest | length == 0
   run_once: true
