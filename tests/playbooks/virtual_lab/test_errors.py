@@ -3,6 +3,7 @@
 import base64
 import json
 import re
+import shutil
 import socket
 import ssl
 import subprocess
@@ -247,8 +248,7 @@ def test_destroy_spares_a_cluster_that_it_cannot_identify(run: Run, tmp_path: Pa
 
 @pytest.mark.usefixtures("deployed_lab")
 def test_lost_ca_is_replaced_after_confirmation(run: Run) -> None:
-    for path in [*SECRETS.glob("*.crt"), *SECRETS.glob("*.key")]:
-        path.unlink()
+    shutil.rmtree(SECRETS)
     deploy = playbook("deploy", "-e", "deploy_stop_all=yes")
     (confirmation,) = set(re.findall(r"confirm_ca=\w+", run(*deploy, code=2)))
     run(*deploy, "-e", confirmation)
