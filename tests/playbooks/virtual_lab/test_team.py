@@ -257,7 +257,7 @@ def test_older_release_is_installed_only_on_request(ann: Operator, bob: Operator
 def test_foreign_host_was_never_contacted(run: Run, bob: Operator) -> None:
     bob.play("ansible/status.yml")
     bob.play("ansible/collect.yml")
-    run("./paxoslab", "ssh", "monitor", "paxosctl user add eve && paxosctl user delete eve")
+    run("./paxoslab", "ssh", "monitor", "sudo paxosctl user add eve && sudo paxosctl user delete eve")
     run("./paxoslab", "ssh", "node1", "sudo touch /var/lib/paxosnode-virtual/data/my.backup")
     output = bob.play("ansible/destroy.yml -e confirm=virtual")
     assert re.findall(r"(?m)^ +(/\S+)$", output.partition("Kept on")[2]) == [
