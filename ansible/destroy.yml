@@ -203,7 +203,7 @@
              if not destroy_found and cluster_deployment_record is exists else '' }}
       vars:
         destroy_records: "{{ query('ansible.builtin.fileglob', cluster_secrets_dir ~ '/deployed-*.json') | map('basename') }}"
-        # The playbooks of 0.6.0 wrote no record.
+        # A cluster that is deployed may have no record yet. Its client configuration then shows that it needs these secrets.
         destroy_configured: >-
           {{ [(lookup('ansible.builtin.file', cluster_controller_config) | from_yaml or {}).cluster | default('')]
              if not destroy_found and cluster_controller_config is file else [] }}

@@ -17,7 +17,7 @@
   changed_when: false
   failed_when: false # The status is 1 without that line, and 2 without the file.
 
-# Releases up to 0.6.0 did not write that line, and the web interface cannot delete a provisioned data source.
+# Without that line, Grafana keeps the data source after its file is gone, and the web interface cannot delete it.
 - name: Remove the provisioning files, or replace one with a request to delete the data source
   paxos_files:
     files: >-

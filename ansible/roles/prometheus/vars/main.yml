@@ -10,7 +10,7 @@ prometheus_directory: >-
      else cluster_layout.monitoring_dir ~ '/prometheus' }}
 prometheus_existing_directory: /etc/prometheus/paxos{{ cluster_layout.suffix }}
 # What the role writes into prometheus_directory, apart from the configuration and the rules that find_rules.yml finds.
-# The rules of 0.6.0 have no marker, so they are listed.
+# The installed copies of the two standard rule files may lack the marker that find_rules.yml looks for, so they are listed.
 prometheus_own_files:
   - rules/paxos-alerts.yml
   - rules/paxos-recording.yml
