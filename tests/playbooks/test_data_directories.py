@@ -57,6 +57,7 @@ def test_surviving_client_shows_an_earlier_deployment():
     assert "monitor has a client configuration" in paxos.bootstrap_problems(machines, ["node1"], "lab")[0]
 
 
+@pytest.mark.ansible
 def test_only_a_database_counts_as_data_that_was_set_aside(tmp_path):
     """destroy.yml keeps an operator's own files, which would then block every deployment."""
     module = load_module(ANSIBLE / "library/paxos_facts.py")
@@ -129,6 +130,7 @@ def test_renamed_host_without_data_is_recognized_by_its_address(tmp_path, inspec
     assert get_host_name(inspect(address="127.0.0.4")) == "renamed"
 
 
+@pytest.mark.ansible
 def test_units_that_name_the_old_host_are_listed(tmp_path):
     module = load_module(ANSIBLE / "library/paxos_facts.py")
     hosts = {"node.service": "old", "backup.service": platform.node(), "backup.timer": "old"}
