@@ -92,7 +92,9 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
         for path in sockets.iterdir():
             subprocess.run(["ssh", "-o", f"ControlPath={path}", "-O", "exit", "lab"], capture_output=True, check=False)
         run("./paxoslab", "down")
+        records = list(SECRETS.glob("deployed-*.json"))
         shutil.rmtree(SECRETS, ignore_errors=True)
+    assert records == []  # They would keep the next lab from creating a cluster.
     assert _find_leftovers(Lab.from_subnet(SUBNET)) == []
 
 
