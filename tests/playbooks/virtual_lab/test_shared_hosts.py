@@ -246,6 +246,19 @@ def test_clusters_reject_each_others_clients(run: Run, ann: Group, bob: Group) -
         run("bankclient", "--identity", identity, "--timeout", "3s", "balance", "1", PAXOS_CONFIG=str(ann.config))
 
 
+def test_renamed_host_resumes_its_node_and_its_backups(run: Run, ann: Group) -> None:
+    """After a reboot under another name, systemd starts none of the units that name the old one."""
+    units = "paxosnode@lab:node2.service paxos-backup@lab:node2.timer"
+    systemctl = "runuser -u ann -- env XDG_RUNTIME_DIR=/run/user/2001 systemctl --user"
+    ann.play("backup")
+    original = run_as_root(run, "node2", "hostname").strip()
+    for name in ("renamed", original):
+        run_as_root(run, "node2", f"hostname {name}; {systemctl} stop {units}")
+        ann.play("deploy", "--tags", "nodes")
+        assert run_as_root(run, "node2", f"{systemctl} is-active {units}").split() == ["active", "active"]
+    assert sorted(path.name for path in (LAB.shared_dir / "ann/.local/state/paxos-twisted/lab").iterdir()) == [*NODES]
+
+
 def test_one_group_fails_over_maintains_and_destroys_while_the_other_works(run: Run, ann: Group, bob: Group) -> None:
     with bob.undisturbed("/home/bob/"):
         results = ann.run_failover_test("all")
@@ -342,7 +355,7 @@ def test_daemons_are_maintained_and_removed(run: Run, bob: Group, versions: Vers
 def assert_nothing_is_left(run: Run, user: str) -> None:
     """Check that the user has no process or file of a cluster, except backups and systemd's time stamps."""
     files = (
-        f"find ~{user} {LOCAL_ROOT} /var/tmp -user {user} -not -type d -path '*paxos*' -not -path '*-backups/*' "
+        f"find ~{user} /srv /var/tmp -user {user} -not -type d -path '*paxos*' -not -path '*-backups/*' "
         "-not -name 'stamp-*'"
     )
     for host in NODES:
