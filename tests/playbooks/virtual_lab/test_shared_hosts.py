@@ -346,7 +346,9 @@ def test_daemons_are_maintained_and_removed(run: Run, bob: Group, versions: Vers
     assert "node2: service active" in bob.play("status")
     bob.play("collect", "-e", f"collect_to={tmp_path}/collected")
     with tarfile.open(tmp_path / "collected.tar.gz") as archive:
-        assert len(archive.getnames()) == 1 + len(NODES)
+        readme, log = (archive.extractfile(f"collected/{name}").read().decode() for name in ("README.txt", "nodes.log"))
+    assert readme.partition("Missing or incomplete:")[2].split() == ["nothing"]
+    assert set(re.findall(r"(?m)^\S+Z (\S+) ", log)) == set(NODES)
     bob.play("destroy", "-e", "confirm=lab")
     assert_nothing_is_left(run, "bob")
     assert "paxos" not in run_as_root(run, "node1", "crontab -u bob -l || true")
