@@ -124,7 +124,10 @@ $(VENV)/.compiled-tests: $(DEV)
 	@$(BIN)/python -m pytest --stage=quick --collect-only -qq >/dev/null 2>&1 || true
 	@touch $@
 
-test-checks: $(VENV)/.ansible $(VENV)/.lab $(VENV)/.protoc docs ## slow unit and property tests, all mutants, alert rules, playbook checks and the documentation build
+# Except for the quick one, a stage imports all test files to find its tests, and some of those files import Ansible.
+test-checks test-simulation test-core test-integration test-examples test-compat test-platforms $(LAB_TESTS): $(VENV)/.ansible
+
+test-checks: $(VENV)/.lab $(VENV)/.protoc docs ## slow unit and property tests, all mutants, alert rules, playbook checks and the documentation build
 test-simulation: ## long searches in the simulator
 test-checks test-simulation: $(DEV)
 	@$(RUN_STAGE) -n $(CPUS) --dist worksteal
@@ -137,7 +140,7 @@ test-core test-integration test-examples: $(DEV)
 	@$(RUN_STAGE) -n $$(($(CPUS) + 1)) --dist loadfile
 
 test-lab: ## deploy and fail over in the virtual lab (needs root; CONTRIBUTING.md lists more lab stages)
-$(LAB_TESTS): $(DEV) $(VENV)/.ansible
+$(LAB_TESTS): $(DEV)
 	@$(RUN_STAGE)
 
 # CI=true makes a missing program an error instead of a skip.

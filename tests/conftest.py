@@ -77,6 +77,9 @@ def pytest_configure(config: pytest.Config) -> None:
         suppress_health_check=[HealthCheck.too_slow],
     )
     settings.load_profile("project")
+    if config.option.stage == "quick":
+        # `make test` does not install Ansible. A test that needs it must fail even where `make setup` has.
+        sys.modules["ansible"] = None
 
 
 def get_stage(item: pytest.Item) -> str:
