@@ -1,6 +1,5 @@
 """The reader of a data directory's owner, which the playbooks run on the hosts."""
 
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -8,6 +7,7 @@ import pytest
 from paxos_twisted.storage.database import read_checkpointed_header
 from paxos_twisted.storage.directory import create
 from paxos_twisted.storage.identity import read_data_identity
+from tests.golden import extract
 
 RECORDED = sorted((Path(__file__).parents[1] / "golden/released").glob("*/data/bank.tar.xz"))
 
@@ -23,8 +23,7 @@ def test_owner_is_read_without_changing_the_directory(tmp_path, cluster, node):
 
 @pytest.mark.parametrize("recording", RECORDED, ids=lambda path: path.parts[-3])
 def test_owner_of_released_data_is_read(tmp_path, recording):
-    with tarfile.open(recording) as archive:
-        archive.extractall(tmp_path, filter="data")
+    extract(recording, tmp_path)
     cluster = read_checkpointed_header(tmp_path / "data/2/node.db").cluster
     assert read_data_identity(str(tmp_path / "data/2")) == {"cluster": cluster, "node": 2}
 
