@@ -122,10 +122,9 @@ def test_backups_are_created_verified_and_pruned(run: Run) -> None:
     directory = "/var/backups/paxos-twisted-virtual"
     future = f"{directory}/2099-01-01T000000Z.backup"
     run("./paxoslab", "ssh", "monitor", f"sudo mkdir -p {directory} && sudo paxosctl backup {future}")
-    # The playbook also runs verify_backup.yml.
-    output = " ".join(
-        run(*playbook("backup", "-e", "backup_retention_count=1", "-e", "backup_schedule=yearly")).split()
-    )
+    # By default, the second host would be the removed node4, which has no node exporter in this lab.
+    settings = {"backup_retention_count": 1, "backup_schedule": "yearly", "backup_hosts": ["monitor", "node1"]}
+    output = " ".join(run(*playbook("backup", "-e", json.dumps(settings))).split())  # It also runs verify_backup.yml.
     assert f"deleted {future}" in output
     assert output.count("is valid: cluster virtual") == output.count("the second cluster has the same state") == 2
     assert output.count("none failed") == 2
