@@ -1,7 +1,7 @@
 """The revocations that one node knows of, whether it is running or not.
 
-The playbooks send this package to a node's host and call `main` there, before they delete or replace its data. That
-also works if the host has an older release. No application code is needed, because no command is replayed.
+The playbooks call `main` on a node's host before they delete or replace its data. They may be of another release, so
+its arguments and its output must stay as they are. No application code is needed, because no command is replayed.
 """
 
 import sqlite3
