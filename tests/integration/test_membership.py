@@ -170,8 +170,13 @@ def test_replaced_host_that_returns_is_told_to_switch_off(tmp_path: Path, succes
         program = [sys.executable, "-m", "paxos_twisted.server", "--config", str(path), "--node-id", str(successor)]
         with subprocess.Popen([*program, "--init"]) as process:
             try:
-                cluster.wait_until(lambda: status(successor) is not None, 60, "the successor is unreachable")
-                assert "switch off" not in status(successor).not_ready
+                # The members cannot tell it from a replaced node yet, so their advice must leave both possibilities.
+                cluster.wait_until(
+                    lambda: "replaced or removed; otherwise" in getattr(status(successor), "not_ready", ""),
+                    60,
+                    "the successor got no advice",
+                )
+                assert "is fenced" not in status(successor).not_ready
                 maintenance.paxosctl(path, "member", "apply", "--wait=100s")
                 cluster.wait_until(lambda: getattr(status(successor), "ready", False), 60, "the successor is not ready")
 
