@@ -119,17 +119,20 @@ def test_sigusr1_rotates_the_log_and_sigusr2_is_ignored(host):
 
 def test_foreground_node_survives_sighup_until_its_terminal_closes(host):
     terminal, node_side = pty.openpty()
-    command = [shutil.which("setsid"), "--ctty", TWISTD, "-n", "--logfile", host.log, *NODE, "--init"]
+    # If the tests run under nohup, the node would inherit that, and rightly outlive its terminal.
+    launcher = ["env", "--default-signal=HUP", shutil.which("setsid"), "--ctty"]
+    command = [*launcher, TWISTD, "-n", "--logfile", host.log, *NODE, "--init"]
     with subprocess.Popen(command, cwd=host.path, stdin=node_side) as node:
         os.close(node_side)
         try:
-            assert host.deposit() == 1
-            node.send_signal(signal.SIGHUP)
-            host.wait_for_log("received SIGHUP")
-            assert host.deposit() == 2
+            with os.fdopen(terminal):
+                assert host.deposit() == 1
+                node.send_signal(signal.SIGHUP)
+                host.wait_for_log("received SIGHUP")
+                assert host.deposit() == 2
+            host.wait_for_log("Server Shut Down.")
         finally:
-            os.close(terminal)
-        host.wait_for_log("Server Shut Down.")
+            node.kill()  # Otherwise, a failure would wait for the node forever.
 
 
 @pytest.mark.parametrize("content", ["", "\0\0\0\0\0", "1", str(os.getpid())], ids=["empty", "zeros", "init", "reused"])
