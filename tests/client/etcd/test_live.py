@@ -325,8 +325,14 @@ def test_operator_sees_holders_waiters_and_expiries(cluster: LocalCluster, store
     store.execute(ops.LeaseGrant(0xDEAD, 4))
     store.execute(ops.Put(b"expired/dead", b"eve", 0xDEAD))
     wait_for_queue(cluster, store, "expired", 0)
-    logs = "".join(cluster.log_path(node).read_text() for node in cluster.members)
-    assert logs.count("its keys were: 'expired/dead' of 'eve'") == 1
+
+    def count_reports() -> int:
+        logs = "".join(cluster.log_path(node).read_text() for node in cluster.members)
+        return logs.count("its keys were: 'expired/dead' of 'eve'")
+
+    # A thread writes the log, so a client can see the expiry first.
+    cluster.wait_until(lambda: count_reports() > 0, 60, "no node has logged the expiry")
+    assert count_reports() == 1
     assert float(paxosctl(cluster.config_path, "metrics", cluster.leader(), "--match", "expiries_total").split()[-1])
 
 
