@@ -21,14 +21,15 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import click
-from rich.console import Console
 
 from benchmarks.clusters import run_cluster, scratch_directory
 from benchmarks.interpreter import describe_interpreter
 from benchmarks.measure import describe_host
 from benchmarks.report import ResultTable, format_markdown_table, print_table
 from benchmarks.sample import Summary, summarize
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.consensus.epaxos.quorums import fast_quorum, slow_quorum
 from paxos_twisted_lab.local.cluster import LocalCluster
 
@@ -253,11 +254,11 @@ def render_markdown(tables: Sequence[ResultTable]) -> Iterator[str]:
 @click.command()
 @click.option("--quick", is_flag=True, help="Run one short round. The results are only indicative.")
 @click.option("--only", type=click.Choice(["conflicts", "wide"]), help="Run only this benchmark.")
-@click.option("--markdown", type=click.Path(dir_okay=False, path_type=Path), help="Write the tables into this file.")
+@click.option("--markdown", type=UserPath(dir_okay=False), help="Write the tables into this file.")
 def main(quick: bool, only: str | None, markdown: Path | None) -> None:
     """Compare Multi-Paxos and EPaxos under conflicts and wide-area latency."""
     rounds, requests, wan_requests = (1, 60, 5) if quick else (3, 500, 15)
-    console = Console()
+    console = make_console()
     tables: list[ResultTable] = []
     with scratch_directory() as directory:
         host_description = f"{describe_host(directory)}; {describe_interpreter()}"

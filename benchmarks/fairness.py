@@ -24,7 +24,6 @@ from typing import Any, NamedTuple
 
 import click
 import msgspec
-from rich.console import Console
 from rich.table import Table
 
 from benchmarks.clusters import run_cluster
@@ -36,6 +35,7 @@ from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp
 from paxos_twisted.apps.chat.operations import History, Post, Rooms
 from paxos_twisted.apps.kv.state_machine import Get, List, Put
 from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.consensus.registry import ENGINES
@@ -238,4 +238,4 @@ def main(engine: str, turns: int, only: tuple[str, ...]) -> None:
             for name, workload in workloads.items():
                 results = measure_slowdown(connect, workload, turns)
                 table.add_row(name, *(str(summarize([turn[metric] for turn in results])) for metric in METRICS))
-    Console().print(table)
+    make_console().print(table)

@@ -32,6 +32,7 @@ from benchmarks.retry import retry_on_load_error
 from benchmarks.sample import Sample
 from benchmarks.systems.paxos_protocol import PaxosSession, encode_deposits
 from paxos_twisted.admin.admin_client import NodeStatus
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.maintenance import paxosctl
@@ -153,7 +154,7 @@ def _print_result(console: Console, label: str, result: str, target: str, is_met
 @directory_option
 def main(accounts: int, away: int, seconds: float, connections: int, directory: Path | None) -> None:
     """Benchmark maintenance operations on a cluster with a large state."""
-    console = Console()
+    console = make_console()
     # Precompile, as installation does, so that restart times do not include compilation.
     compileall.compile_dir(Path(paxos_twisted.__file__).parent, quiet=1)
     with scratch_directory(directory) as work_dir, run_cluster(work_dir, extra_config="security: plaintext") as cluster:

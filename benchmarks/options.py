@@ -1,10 +1,11 @@
 """Command-line options and parameter types shared by the benchmarks."""
 
 import math
-from pathlib import Path
 from typing import Any, Final
 
 import click
+
+from paxos_twisted.common.user_path import UserPath
 
 
 class _FiniteFloatRange(click.FloatRange):
@@ -25,6 +26,6 @@ COUNT: Final = click.IntRange(min=1)
 
 directory_option: Final = click.option(
     "--directory",
-    type=click.Path(exists=True, file_okay=False, writable=True, path_type=Path),
+    type=UserPath(exists=True, file_okay=False, writable=True),
     help="Parent directory for node data. Default: the current directory.",
 )

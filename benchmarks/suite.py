@@ -9,7 +9,6 @@ from pathlib import Path
 
 import click
 import msgspec
-from rich.console import Console
 
 from benchmarks.clusters import scratch_directory
 from benchmarks.compiled import describe_compiler
@@ -23,8 +22,10 @@ from benchmarks.report import build_table, format_markdown_table, print_table
 from benchmarks.results import Results
 from benchmarks.runner import Runner
 from benchmarks.sections.registry import SECTIONS
+from paxos_twisted.common.console import make_console
+from paxos_twisted.common.user_path import UserPath
 
-EXISTING_DIRECTORY = click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path)
+EXISTING_DIRECTORY = UserPath(exists=True, file_okay=False, resolve_path=True)
 COMPARISON_SECTIONS = (
     "capacity",
     "python",
@@ -54,7 +55,7 @@ def _make_command(plans: Mapping[str, Plan], default_output: str, summary: str) 
     @click.option("--rounds", type=COUNT, help="Number of repetitions.")
     @click.option(
         "--output",
-        type=click.Path(file_okay=False, path_type=Path),
+        type=UserPath(file_okay=False),
         help=f"Directory for the results. Default: {default_output}, or {default_output}-quick.",
     )
     @directory_option
@@ -147,7 +148,7 @@ def _read_results(directory: Path) -> dict[str, Results]:
 
 def _write_report(directory: Path, *, with_goals: bool) -> None:
     sections = _read_results(directory)
-    console = Console(width=None if sys.stdout.isatty() else 160)
+    console = make_console(width=None if sys.stdout.isatty() else 160)
     blocks = ["# Benchmark results", "Repeated measurements are shown as their median ± half their range."]
     for name, results in sections.items():
         section = SECTIONS[name]

@@ -15,6 +15,7 @@ import yaml
 
 from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.principal import OPERATOR
+from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config, ConfigError, load
 from paxos_twisted.security.identity import IdentityError
@@ -91,7 +92,7 @@ def distribute(config: Config, volumes: Path, prefix: str) -> None:
 @click.option("--prefix", default="172.28.8", help="First three octets of the subnet. Nodes use .11, .12 and .13.")
 @click.option("--engine", default="multipaxos", help="Replication engine of a new cluster.")
 @click.option("--application", default="bank", help="Application of a new cluster.")
-@click.option("--volumes", default="/volumes", type=click.Path(path_type=Path), help="Parent directory of the volumes.")
+@click.option("--volumes", default="/volumes", type=UserPath(), help="Parent directory of the volumes.")
 def main(prefix: str, engine: str, application: str, volumes: Path) -> None:
     """Create a three-node cluster, or refresh the configuration and certificates of an existing one."""
     config_path = volumes / "ca" / "cluster.yml"

@@ -19,10 +19,10 @@ from typing import Any, Final, Self
 
 import pexpect
 import pyte
-from rich.console import Console
 from rich.style import Style
 from rich.text import Text
 
+from paxos_twisted.common.console import make_console
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.report.console_svg import save_svg
 from tests.lab.webui.browser import CHROMIUM, Browser
@@ -137,7 +137,7 @@ class TerminalSession:
         while lines and not lines[-1].plain.strip():
             lines.pop()
         with Path(os.devnull).open("w", encoding="utf-8") as devnull:
-            console = Console(file=devnull, record=True, width=COLUMNS, highlight=False, force_terminal=True)
+            console = make_console(file=devnull, record=True, width=COLUMNS, force_terminal=True)
             for line in lines:
                 console.print(line, no_wrap=True, crop=True)
             save_svg(console, IMAGES / f"{name}.svg", self.title)

@@ -34,6 +34,7 @@ from paxos_twisted.admin.consistency_check import (
     wait_until_quiescent,
 )
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.common.user_path import UserPath
 from paxos_twisted_lab.local.cluster import EXITED, ClusterError, LocalCluster
 
 FAULTS: Final = (
@@ -208,7 +209,7 @@ def plot(readings: Sequence[Reading], path: Path) -> None:
     "--output",
     default="build/endurance",
     show_default=True,
-    type=click.Path(file_okay=False, path_type=Path),
+    type=UserPath(file_okay=False),
     help="Directory for the samples, the plot and the nodes' files.",
 )
 @click.option("--replot", is_flag=True, help="Only plot and check the samples of an earlier or ongoing run.")

@@ -15,6 +15,7 @@ from paxos_twisted.checker.history import LINE_BYTES_MAX, History, HistoryError,
 from paxos_twisted.checker.linearizability import BUDGET_STEPS, check_linearizable
 from paxos_twisted.checker.result_validation import check_results
 from paxos_twisted.checker.verdict import INCOMPLETE_STAGE, Outcome, Verdict
+from paxos_twisted.common.user_path import UserPath
 
 EXIT_CODES = {Outcome.OK: 0, Outcome.VIOLATION: 3, Outcome.UNKNOWN: 4, Outcome.NOT_CHECKED: 4}
 
@@ -111,7 +112,7 @@ def check_loaded_history(
 
 
 @click.command("check-history")
-@click.argument("files", nargs=-1, required=True, type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("files", nargs=-1, required=True, type=UserPath(exists=True, dir_okay=False))
 @click.option(
     "--model",
     "model_name",

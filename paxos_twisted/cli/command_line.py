@@ -11,7 +11,6 @@ from typing import Any, Final, NoReturn, TypeVar
 
 import click
 import msgspec
-from rich.console import Console
 from rich.text import Text
 
 from paxos_twisted.admin.admin_client import (
@@ -29,8 +28,10 @@ from paxos_twisted.admin.admin_client import (
 from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.click_support import output_options
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.parsing import parse_duration
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.config.config import Config, ConfigError, load
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, AmbiguousClusterError, find_config
 from paxos_twisted.consensus.registry import ENGINES
@@ -97,7 +98,7 @@ def global_options(function: Function) -> Function:
         click.option(
             "--config",
             "-c",
-            type=click.Path(path_type=Path),
+            type=UserPath(),
             help=f"Cluster configuration file. Default: {DEFAULT_CONFIG_HELP}.  [env: PAXOS_CONFIG]",
         ),
     ):
@@ -238,7 +239,7 @@ def exit_with_results(
     if is_json:
         print_json({str(node): result for node, result in results.items()})
     else:
-        console = Console(markup=False, highlight=False)
+        console = make_console()
         for node, result in results.items():
             if isinstance(result, NodeError):
                 console.print(Text.assemble(("✗", "red"), f" node {node}: ", (str(result), "red")))

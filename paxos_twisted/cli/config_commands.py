@@ -18,6 +18,7 @@ from paxos_twisted.cli.command_line import (
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import NODES_MAX
 from paxos_twisted.common.output_file import STANDARD_STREAM, replace_file
+from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config, ConfigError, load, make_config, parse
 from paxos_twisted.config.discovery import CONFIG_FILENAME
@@ -33,10 +34,8 @@ def config_group() -> None:
 
 
 @config_group.command("check")
-@click.argument("file", type=click.Path(path_type=Path))
-@click.option(
-    "--as", "as_path", type=click.Path(path_type=Path), help="Resolve relative paths as if the file were here."
-)
+@click.argument("file", type=UserPath())
+@click.option("--as", "as_path", type=UserPath(), help="Resolve relative paths as if the file were here.")
 @click.option("--effective", is_flag=True, help="Print the configuration with all defaults.")
 @pass_options
 def check(options: GlobalOptions, file: Path, as_path: Path | None, effective: bool) -> None:
@@ -99,7 +98,7 @@ def _reject_test_option(_context: click.Context, _option: click.Parameter, value
     help="One host per node, or a single host for all nodes.",
 )
 @click.option("--data", default="data", show_default=True, help="Parent directory of the data directories.")
-@click.option("-c", "--out", type=click.Path(path_type=Path), help="Output file. Default: standard output.")
+@click.option("-c", "--out", type=UserPath(), help="Output file. Default: standard output.")
 @click.option("-loss", "-timeout", hidden=True, expose_value=False, callback=_reject_test_option)
 def generate(  # noqa: PLR0913 - one parameter per option
     f: int | None,

@@ -46,6 +46,7 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.principal import NODE, OPERATOR
 from paxos_twisted.common.types import Slot
+from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.security.identity import check_user_name
@@ -103,7 +104,7 @@ class _RawRow(msgspec.Struct, forbid_unknown_fields=True):
 
 
 @click.command()
-@click.argument("file", type=click.Path(exists=True, path_type=Path))
+@click.argument("file", type=UserPath(exists=True))
 @click.option("--until", type=RecoveryTargetType(), help="Recovery target: a slot or a time. Archives only.")
 @pass_options
 def export(options: GlobalOptions, file: Path, until: RecoveryTarget | None) -> None:

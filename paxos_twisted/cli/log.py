@@ -5,7 +5,6 @@ from typing import Final
 
 import click
 from rich import box
-from rich.console import Console
 from rich.table import Table
 
 from paxos_twisted.admin.admin_client import AdminClient, LogEntry, LogPage, NodeError, query_all
@@ -19,6 +18,7 @@ from paxos_twisted.cli.command_line import (
     print_json,
     select_nodes,
 )
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.types import NodeId
 
 SLOTS_MAX: Final = 100_000
@@ -55,7 +55,7 @@ def log(options: GlobalOptions, node: str, first: int | None, count: int) -> Non
         print_json({"nodes": {str(node_id): page for node_id, page in sorted({**pages, **errors}.items())}})
     else:
         for merged in logs:
-            Console(markup=False, highlight=False).print(_render_log(merged))
+            make_console().print(_render_log(merged))
         if not logs and len(errors) < len(selected):
             click.echo(f"no slots from {first} onward are retained", err=True)
         for node_id, error in sorted(errors.items()):

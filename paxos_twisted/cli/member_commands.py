@@ -7,7 +7,6 @@ from itertools import combinations
 from typing import Any, NamedTuple, NoReturn
 
 import click
-from rich.console import Console
 from rich.table import Table
 
 from paxos_twisted.admin.admin_client import (
@@ -45,6 +44,7 @@ from paxos_twisted.cli.command_line import (
 )
 from paxos_twisted.cli.tables import format_elapsed, print_uncropped
 from paxos_twisted.common.address import parse_address
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.resolver import connect
 from paxos_twisted.common.socket_errors import describe_socket_error
@@ -353,7 +353,7 @@ def _print_members(
             format_elapsed(status.uptime_s),
             "" if note else status.role,
         )
-    console = Console(markup=False, highlight=False)
+    console = make_console()
     size = len(latest.members)
     failure_tolerance = config.shared.count_tolerated_failures(size)
     console.print(f"epoch {latest.epoch}: {size} member{'s' * (size > 1)}, failure tolerance {failure_tolerance}\n")

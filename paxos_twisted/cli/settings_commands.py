@@ -3,7 +3,6 @@
 import click
 import msgspec
 from rich import box
-from rich.console import Console
 from rich.table import Table
 
 from paxos_twisted.admin.admin_client import NodeError, fetch_statuses
@@ -16,6 +15,7 @@ from paxos_twisted.cli.command_line import (
     post_to_any_node,
     print_json,
 )
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.limits import SESSION_TTL_SLOTS_MAX, STATE_QUOTA_MIB_MAX
 
 
@@ -46,7 +46,7 @@ def show_settings(options: GlobalOptions) -> None:
         table = Table(*rows[0], box=box.SIMPLE_HEAD, pad_edge=False)
         for row in rows:
             table.add_row(*map(str, row.values()))
-        Console(markup=False, highlight=False).print(table)
+        make_console().print(table)
     if errors:
         fail("; ".join(errors), EXIT_UNKNOWN)
 

@@ -10,7 +10,6 @@ from typing import Any
 
 import click
 from rich import box
-from rich.console import Console
 from rich.table import Table
 
 from paxos_twisted.admin.admin_client import NodeError, describe_errors, query_all
@@ -23,6 +22,7 @@ from paxos_twisted.cli.command_line import (
     post_to_any_node,
     print_json,
 )
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.limits import PASSWORD_CHARACTERS_MIN, REVOKED_ISSUE_TIMES_MAX, STATE_QUOTA_MIB_MAX
 from paxos_twisted.common.output_file import replace_file
 from paxos_twisted.common.principal import NODE
@@ -90,7 +90,7 @@ def list_users(options: GlobalOptions) -> None:
     for user in users:
         usage = f"{user['bytes'] / 2**20:.0f} of {user['quota_bytes'] / 2**20:.0f} MiB"
         table.add_row(user["name"], ", ".join(user["permissions"]), usage)
-    Console(markup=False, highlight=False).print(table)
+    make_console().print(table)
 
 
 @user_group.command("add")

@@ -15,6 +15,7 @@ from paxos_twisted.admin.cluster_events import measure_clock_offset
 from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES
 from paxos_twisted.cli.command_line import ReachabilityNotices
 from paxos_twisted.common.clock import to_wall_time_ns
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.time_format import format_time_of_day
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
@@ -211,7 +212,7 @@ class TracePrinter:
     ) -> None:
         if members and (unknown := trace_filter.nodes.difference(members)):
             raise click.UsageError(f"--node: unknown node {min(unknown)}")
-        self._console = console or Console(markup=False, highlight=False)
+        self._console = console or make_console()
         self._is_json = is_json
         self._is_live = is_live
         self._members = set(members)

@@ -11,6 +11,7 @@ from typing import Any, BinaryIO, Final
 import click
 
 from paxos_twisted.common.portability import sync_file
+from paxos_twisted.common.user_path import UserPath
 
 STANDARD_STREAM: Final = Path("-")
 """The file name that stands for standard output, or for standard input where a command reads the file."""
@@ -75,11 +76,11 @@ class OutputFile:
             click.echo(f"Replaced the existing {self.path}.", err=True)
 
 
-class OutputFileType(click.Path):
+class OutputFileType(UserPath):
     """A parameter type that yields an `OutputFile`. With `-`, the command's messages go to standard error."""
 
     def __init__(self) -> None:
-        super().__init__(dir_okay=False, allow_dash=True, path_type=Path)
+        super().__init__(dir_okay=False, allow_dash=True)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         """Check the path, and wrap it."""
@@ -88,11 +89,11 @@ class OutputFileType(click.Path):
         return OutputFile(Path(os.fsdecode(super().convert(value, param, ctx))))
 
 
-class NamedPath(click.Path):
+class NamedPath(UserPath):
     """A parameter type for an output that cannot be a stream: a directory, or a file that is rewritten."""
 
     def __init__(self, *, is_directory: bool = False) -> None:
-        super().__init__(file_okay=not is_directory, dir_okay=is_directory, path_type=Path)
+        super().__init__(file_okay=not is_directory, dir_okay=is_directory)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         """Check the path, and refuse `-` instead of creating a file with that name."""

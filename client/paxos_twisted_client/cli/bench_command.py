@@ -20,6 +20,7 @@ from twisted.internet.defer import Deferred, DeferredList, gatherResults
 
 from paxos_twisted.apps.cli import AppCli
 from paxos_twisted.common.address import Address
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.output_file import STANDARD_STREAM, take_standard_output
 from paxos_twisted.common.process import GC_THRESHOLD, tune_garbage_collection
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED
@@ -88,7 +89,7 @@ def run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None:
         confirm_load(app_cli.application, settings)
     history = _open_history(params["history"], app_cli)
     show_progress = sys.stderr.isatty() if params["progress"] is None else params["progress"]
-    console = Console(stderr=True, markup=False)
+    console = make_console(stderr=True)
     notify = partial(console.out, highlight=False)  # Unlike a plain write, it leaves the progress bar intact.
 
     async def run(reactor: Any) -> int:
@@ -128,7 +129,7 @@ def run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None:
         for text in bench.write_errors:
             click.echo(text, err=True)
         await _wait_for_triggers(reactor, bench)
-        (print_json if is_json else print_tables)(bench, Console(markup=False))
+        (print_json if is_json else print_tables)(bench, make_console())
         return EXIT_INTERRUPTED if interrupted else get_bench_exit_code(bench)
 
     run_reactor(run)

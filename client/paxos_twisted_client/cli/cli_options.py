@@ -14,6 +14,7 @@ import click
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.click_support import FractionRange, output_options
+from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, AmbiguousClusterError, find_config
 from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.security.identity import (
@@ -113,7 +114,7 @@ def shared_options(function: Function) -> Function:
         click.option(
             "-c",
             "--config",
-            type=click.Path(path_type=Path),
+            type=UserPath(),
             help=f"Cluster configuration file. Default: {DEFAULT_CONFIG_HELP}.  [env: PAXOS_CONFIG]",
         ),
         click.option(

@@ -7,7 +7,6 @@ line; the modules that run the commands are imported on first use.
 
 import sys
 from collections.abc import Callable
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -20,6 +19,7 @@ from paxos_twisted.common.click_support import HintingGroup, add_completion_comm
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.limits import NATIVE_COMMAND_BYTES_MAX
 from paxos_twisted.common.output_file import NamedPath
+from paxos_twisted.common.user_path import UserPath
 from paxos_twisted_client.cli.arguments import DataCommand, list_value_options
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
 from paxos_twisted_client.cli.command_parser import CommandBuilder
@@ -239,7 +239,7 @@ def _bench_options(app_cli: AppCli) -> Callable[[Any], Any]:
         ),
         click.option(
             "--history",
-            type=click.Path(dir_okay=False, allow_dash=True, path_type=Path),
+            type=UserPath(dir_okay=False, allow_dash=True),
             cls=BenchOption,
             help="Bench: record all requests and replies in this file, or - for standard output.",
         ),

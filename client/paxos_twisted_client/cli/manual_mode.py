@@ -7,6 +7,7 @@ from rich.console import Console
 
 from paxos_twisted.apps.cli import AppCli
 from paxos_twisted.common.clock import monotonic_reactor
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.stdio import OutputError, report_output_error
 from paxos_twisted_client.adapters.twisted import close_pool, make_reactor_io
 from paxos_twisted_client.cli.cli_options import ClientSettings
@@ -59,9 +60,7 @@ def run_manual(app_cli: AppCli, settings: ClientSettings, manual_factory: Manual
             else PipeTerminal(reactor, sys.stdin)
         )
         factory: ManualModeFactory = Repl if manual_factory is None else manual_factory
-        manual_mode = factory(
-            app_cli, pool, terminal, Console(markup=False), Console(stderr=True, markup=False), is_json=is_json
-        )
+        manual_mode = factory(app_cli, pool, terminal, make_console(), make_console(stderr=True), is_json=is_json)
         ConnectionNotices(
             pool, manual_mode.show_connection_notice, verbose=settings.is_verbose, show_attempts=manual_factory is None
         )

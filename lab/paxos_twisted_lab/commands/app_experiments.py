@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
-from rich.console import Console
 
 from paxos_twisted.cli.command_line import DurationType
 from paxos_twisted.common.click_support import FractionRange
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.output_file import OutputFile, OutputFileType
 from paxos_twisted.config.render import convert_for_file
@@ -113,7 +113,7 @@ def chat(
                 f"--skip-slots: {options['clients']} clients are too few to propose a command after slot "
                 f"{max(skips)}; use --clients {chats.count_required_clients(skips)}"
             )
-    console = Console(markup=False, highlight=False, quiet=output == "json")
+    console = make_console(quiet=output == "json")
     result = run_chat("Chat", make_step_reporter(console), skip_slots=skips, read_timeout_s=timeout, **options)
     if config is not None:
         config.write(convert_for_file(result.settings, config.path))
@@ -133,7 +133,7 @@ def chat_tests(messages: int, clients: int, only: tuple[int, ...], output: str, 
     They are: (1) normal operation, (2) a leader crash, (3) f leader crashes, (4) skipped slots and (5) message loss.
     Each starts a new cluster and compares the logs of all nodes. With --dir, each has its own subdirectory.
     """
-    console = Console(markup=False, highlight=False, quiet=output == "json")
+    console = make_console(quiet=output == "json")
     results = []
     # Twisted's reactor cannot be restarted, so each experiment needs its own process.
     with ProcessPoolExecutor(1, get_context("spawn"), max_tasks_per_child=1) as pool:

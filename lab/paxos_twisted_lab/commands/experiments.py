@@ -15,8 +15,10 @@ from rich.console import Console
 from rich.table import Table
 
 from paxos_twisted.apps.cli_option import application_option
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.output_file import OutputFile, OutputFileType
+from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_lab import faults
 from paxos_twisted_lab.commands.reporters import WIDTH, ProgressReporter
@@ -61,7 +63,7 @@ def demo(
         raise click.UsageError(f"--kill-at: there are only {total} requests")
     width = None if svg is None else WIDTH
     quiet = options["output"] == "json"
-    console = Console(markup=False, highlight=False, record=svg is not None, width=width, quiet=quiet)
+    console = make_console(record=svg is not None, width=width, quiet=quiet)
     title = "a bank that survives a leader crash"
     count = options["f"]
     reporter = make_step_reporter(console)
@@ -140,7 +142,7 @@ def soak(
         await soaks.soak(experiment, rounds, seconds, fault_names=fault_names, overlap=overlap)
 
     title = "Soak test with random faults"
-    with ProgressReporter(Console(stderr=True, markup=False), rounds) as reporter:
+    with ProgressReporter(make_console(stderr=True), rounds) as reporter:
         run_and_exit("soak", title, script, reporter, extra_config=soaks.CONFIG, **options)
 
 
@@ -169,7 +171,7 @@ def failover(runs: int, fault: str, clients: int, **options: Any) -> None:
         await failover_script(experiment, fault, runs, clients)
 
     title = f"Failover test: {FAILOVER_FAULTS[fault]}, {runs} runs with {clients} clients"
-    with ProgressReporter(Console(stderr=True, markup=False), runs) as reporter:
+    with ProgressReporter(make_console(stderr=True), runs) as reporter:
         run_and_exit(fault, title, script, reporter, **options)
 
 
@@ -196,7 +198,7 @@ def epaxos_examples(**options: Any) -> None:
 
 
 @click.command()
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("file", type=UserPath(exists=True, dir_okay=False))
 @click.option("--engine", type=click.Choice(list(ENGINES)), default="multipaxos", show_default=True)
 @application_option
 @backend_option

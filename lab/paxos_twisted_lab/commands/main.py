@@ -22,9 +22,11 @@ from paxos_twisted.cli.click_group import ProgramGroup
 from paxos_twisted.cli.command_line import EXIT_CODES_HELP, EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN, fail, new_engine_option
 from paxos_twisted.cli.tables import render_cluster_status
 from paxos_twisted.cli.watch import TracePrinter, make_live_merger
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.config.config import Config, ConfigError, load
 from paxos_twisted.config.discovery import LOCAL_DIRECTORY
 from paxos_twisted.config.option_aliases import OptionAlias, expand_aliases
@@ -154,7 +156,7 @@ def main() -> None:
 @click.option(
     "--roles",
     "roles_file",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=UserPath(exists=True, dir_okay=False),
     help="Python file with a custom Multi-Paxos acceptor, learner or proposer. See `paxossim skeleton`.",
 )
 @click.option("--fresh", is_flag=True, help="Stop the cluster and delete its data first, for example after an edit.")
@@ -181,7 +183,7 @@ def up(directory: Path, roles_file: Path | None, fresh: bool, detach: bool, show
             f"paxoscluster down --dir {directory}"
         )
     _check_ports(cluster)
-    console = Console(markup=False, highlight=False)
+    console = make_console()
     cluster.use_roles(roles_file)
     cluster.start()
     if detach:
@@ -290,7 +292,7 @@ def _print_when_available(cluster: LocalCluster, console: Console) -> None:
 def _warn_of_failures(cluster: LocalCluster, console: Console) -> None:
     """Warn about nodes that exited with an error. On a terminal, use `console` to keep its live table intact."""
     for text in cluster.take_failures():
-        destination = console if console.is_terminal else Console(stderr=True, markup=False, highlight=False)
+        destination = console if console.is_terminal else make_console(stderr=True)
         destination.print(Text(f"warning: {text}", "yellow"), soft_wrap=True)
 
 
@@ -339,9 +341,7 @@ def status(directory: Path) -> None:
     """
     cluster = LocalCluster(directory)
     statuses = cluster.statuses()
-    Console(markup=False, highlight=False).print(
-        render_cluster_status(cluster.config.shared.cluster, statuses, _get_states(cluster))
-    )
+    make_console().print(render_cluster_status(cluster.config.shared.cluster, statuses, _get_states(cluster)))
     raise SystemExit(EXIT_OK if is_available(statuses.values()) else EXIT_UNKNOWN)
 
 

@@ -14,9 +14,11 @@ from rich.console import Console
 
 from paxos_twisted.admin.consistency_check import CheckResult, Verdict
 from paxos_twisted.cli.command_line import EXIT_OK, EXIT_UNKNOWN, EXIT_VIOLATION
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.output_file import NamedPath
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED
+from paxos_twisted.common.user_path import UserPath
 from paxos_twisted_lab.backend import Backend
 from paxos_twisted_lab.commands.command_line import f_option
 from paxos_twisted_lab.commands.reporters import StepReporter, render_summary
@@ -105,7 +107,7 @@ def inventory_option(command: Command) -> Command:
     )
     inventory = click.option(
         "--inventory",
-        type=click.Path(exists=True, path_type=Path),
+        type=UserPath(exists=True),
         help="Use the cluster that ansible/deploy.yml deployed to this inventory.",
     )
     return inventory(real_data(command))
@@ -113,7 +115,7 @@ def inventory_option(command: Command) -> Command:
 
 def make_step_reporter(console: Console) -> StepReporter:
     """Create a reporter that prints steps to `console` and spinners to stderr."""
-    return StepReporter(console, Console(stderr=True, markup=False))
+    return StepReporter(console, make_console(stderr=True))
 
 
 def run_and_exit(
@@ -128,7 +130,7 @@ def run_and_exit(
     **options: Any,
 ) -> NoReturn:
     """Run an experiment, print its report, and exit with the code for its verdict."""
-    out = console or Console(markup=False, highlight=False, quiet=output == "json")
+    out = console or make_console(quiet=output == "json")
     reporter = reporter or make_step_reporter(out)
     report_and_exit(
         run_experiment(name, title, script, reporter, **options), out, report, output, is_brief=reporter.is_detailed
@@ -155,9 +157,7 @@ def run_experiment(
         try:
             result = backend.run(lambda: run_script(experiment, script))
         except live_backend.ExperimentInterruptedError:
-            Console(stderr=True, markup=False).print(
-                render_summary(experiment.finish().scenarios[0], is_interrupted=True)
-            )
+            make_console(stderr=True).print(render_summary(experiment.finish().scenarios[0], is_interrupted=True))
             raise
         except InvariantError as error:
             experiment.add_checks([CheckResult("the simulator's invariants hold", Verdict.VIOLATION, str(error))])

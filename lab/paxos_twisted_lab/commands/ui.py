@@ -9,6 +9,7 @@ import click
 
 from paxos_twisted.common.clock import monotonic_reactor
 from paxos_twisted.common.lazy_module import LazyModule
+from paxos_twisted.common.user_path import UserPath
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.commands.command_line import directory_option
 
@@ -35,7 +36,7 @@ DEFAULT_PORT: Final = 7090
 @click.option(
     "--lessons",
     "lesson_dirs",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    type=UserPath(exists=True, file_okay=False),
     multiple=True,
     help="Directory of additional lessons.",
 )

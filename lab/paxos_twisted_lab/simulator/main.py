@@ -20,9 +20,11 @@ from paxos_twisted import __version__
 from paxos_twisted.apps.cli_option import application_option
 from paxos_twisted.cli.click_group import ProgramGroup
 from paxos_twisted.cli.watch import TracePrinter, filter_options, parse_filter
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.output_file import STANDARD_STREAM, OutputFile, OutputFileType, replace_file
 from paxos_twisted.common.stdio import standard_streams
+from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.observability.recording.page import render_player
 from paxos_twisted.observability.traces.trace_types import TraceLine
 from paxos_twisted_lab.isolation import Worker, WorkerError
@@ -113,7 +115,7 @@ def _make_config(
 @click.option(
     "--roles",
     "roles_file",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=UserPath(exists=True, dir_okay=False),
     help=(
         "Python file with a custom Multi-Paxos acceptor, learner or proposer. Without a command, check its "
         "handlers one by one, and then in simulated clusters."
@@ -156,8 +158,8 @@ def _check_roles(roles_file: Path) -> bool:
         return False
     failed = [verdict.name for verdict in verdicts if not verdict.has_passed]
     is_safe = False
-    terminal = Console(markup=False)  # The worker has no terminal to inspect.
-    console = Console(markup=False, highlight=False, force_terminal=terminal.is_terminal, width=terminal.width)
+    terminal = make_console()  # The worker has no terminal to inspect.
+    console = make_console(force_terminal=terminal.is_terminal, width=terminal.width)
     simulate = partial(_simulate_roles, roles_file, console, is_correct=not failed)
     try:
         with Worker(simulate, ROLES_TIMEOUT_S, MEMORY_BYTES_MAX) as worker:
