@@ -56,6 +56,15 @@ def read_text(path: str | os.PathLike[str], bytes_max: int) -> str:
     Raises:
         InputError: The file is unreadable, is not text, or is larger than `bytes_max`.
     """
+    return decode_text(read_bytes(path, bytes_max), path)
+
+
+def read_bytes(path: str | os.PathLike[str], bytes_max: int) -> bytes:
+    """Return a whole file for a library that does its own decoding.
+
+    Raises:
+        InputError: The file is unreadable, or is larger than `bytes_max`.
+    """
     with open_input(path) as file:
         try:
             data = file.read(bytes_max + 1)
@@ -63,7 +72,7 @@ def read_text(path: str | os.PathLike[str], bytes_max: int) -> str:
             raise _unreadable(path, error) from error
     if len(data) > bytes_max:
         raise InputError(path, None, f"file exceeds the limit of {bytes_max} bytes")
-    return decode_text(data, path)
+    return data
 
 
 def decode_text(data: bytes, name: str | os.PathLike[str]) -> str:
