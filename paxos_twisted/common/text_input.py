@@ -6,12 +6,14 @@ and its lines may end in LF, CRLF or CR. Each reader states a limit, so that a w
 
 import io
 import os
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Final
 
 _NOT_TEXT: Final = "not UTF-8 text; save the file with the encoding UTF-8"
+_TORN_CHARACTER: Final = re.compile(r"[\udcc2-\udcf4][\udc80-\udcbf]*\Z")
 
 
 class InputError(ValueError):
@@ -86,10 +88,13 @@ def read_lines(path: str | os.PathLike[str], line_chars_max: int) -> Iterator[tu
         yield from decode_lines(file, path, line_chars_max)
 
 
-def decode_lines(stream: IO[bytes], name: str | os.PathLike[str], line_chars_max: int) -> Iterator[tuple[int, str]]:
+def decode_lines(
+    stream: IO[bytes], name: str | os.PathLike[str], line_chars_max: int, *, may_be_torn: bool = False
+) -> Iterator[tuple[int, str]]:
     """Yield the 1-based number and the text of each line as soon as it arrives. The stream stays open.
 
-    Every line ends in LF, except a last one that the file did not terminate.
+    Every line ends in LF, except a last one that the file did not terminate. With `may_be_torn`, for a file whose
+    writer may have been killed, that line may end inside a character, whose bytes then become U+FFFD.
 
     Raises:
         InputError: The stream is unreadable, is not text, or has a line longer than `line_chars_max`.
@@ -100,6 +105,8 @@ def decode_lines(stream: IO[bytes], name: str | os.PathLike[str], line_chars_max
         number = 0
         while line := decoder.readline(line_chars_max + 1):
             number += 1
+            if may_be_torn and not line.endswith("\n"):
+                line = line[:-3] + _TORN_CHARACTER.sub(lambda match: "\ufffd" * len(match[0]), line[-3:])
             if not _is_text(line):
                 raise InputError(name, number, _NOT_TEXT)
             if len(line) > line_chars_max and not line.endswith("\n"):
