@@ -14,15 +14,18 @@ line alike::
     {"table": "paxos.export", "key": "begin", "row": {"application": "bank", "cluster": "shop", …}}
     {"table": "paxos.export", "key": "end", "row": {"rows": 20000}}
 
-A file with neither line is handwritten, or comes from version 0.6.0 or older.
+An import also accepts rows that `jq` has indented over several lines. A file with neither line is handwritten,
+or comes from version 0.6.0 or older.
 """
 
+import io
 import json
 import re
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
-from typing import Annotated, Any, Final, get_args
+from typing import IO, Annotated, Any, Final, get_args
 
 import click
 import msgspec
@@ -39,12 +42,14 @@ from paxos_twisted.cli.point_in_time import (
     RestoredState,
     exit_with_os_error,
     format_instant,
+    open_source,
     read_archive,
 )
 from paxos_twisted.cli.revocations import Revocation, apply_revocation, list_revocations
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.principal import NODE, OPERATOR
+from paxos_twisted.common.text_input import InputError, decode_lines
 from paxos_twisted.common.types import Slot
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.config.config import Config
@@ -63,6 +68,12 @@ JSONL_SUFFIX: Final = ".jsonl"
 EXPORT_TABLE: Final = "paxos.export"
 """The table name in the first and the last line."""
 REVOCATIONS_TABLE: Final = "paxos.revocations"
+
+ROW_CHARS_MAX: Final = 64 * 1024 * 1024
+"""Maximum length of a row's JSON. A stored row has at most 2 MiB, but escapes and field names multiply that."""
+
+_TEXT_STARTS: Final = frozenset(b"{ \t\r\n\xef\xfe\xff")
+"""The bytes with which an export can start, including those of byte order marks. A backup starts with none of them."""
 
 _TimeMs = Annotated[int, Meta(ge=0, lt=10**14)]
 
@@ -104,7 +115,7 @@ class _RawRow(msgspec.Struct, forbid_unknown_fields=True):
 
 
 @click.command()
-@click.argument("file", type=UserPath(exists=True))
+@click.argument("file", type=UserPath(exists=True, allow_dash=True))
 @click.option("--until", type=RecoveryTargetType(), help="Recovery target: a slot or a time. Archives only.")
 @pass_options
 def export(options: GlobalOptions, file: Path, until: RecoveryTarget | None) -> None:
@@ -143,6 +154,19 @@ def read_copy(file: Path, until: RecoveryTarget | None, *, ignore_mismatch: bool
     return restored
 
 
+def read_restore_source(
+    file: Path, config: Config, until: RecoveryTarget | None, *, ignore_mismatch: bool
+) -> tuple[RestoredState, bool]:
+    """Load an archive, a backup or an export. Return its state, and whether it is an export."""
+    if file.is_dir():
+        return read_copy(file, until, ignore_mismatch=ignore_mismatch), False
+    with open_source(file) as stream:
+        start = stream.peek(1)  # The name of a pipe says nothing about its content.
+        if file.suffix == JSONL_SUFFIX or (start and start[0] in _TEXT_STARTS):
+            return import_rows(file, config, stream), True
+        return read_and_convert_backup(file, stream), False
+
+
 def export_rows(restored: RestoredState) -> Iterator[bytes]:
     """Yield the lines of an export, without their line ends."""
     state = ArchiveReplayer(restored).state
@@ -177,30 +201,54 @@ def _encode_rows(state: ReplicatedState) -> Iterator[bytes]:
 class _ExportReader:
     """Streaming reader that iterates over an export's rows and their line numbers, and exits unless it is whole."""
 
-    def __init__(self, file: Path, lines: Iterable[str]) -> None:
+    def __init__(self, file: Path, stream: IO[bytes]) -> None:
         self._file = file
-        self._lines = lines
+        self._stream = stream
         self.begin: _Begin | None = None
         """The first line's row, once it has been read."""
         self._end: _End | None = None
 
     def __iter__(self) -> Iterator[tuple[int, _RawRow]]:
         count = 0
-        for line_number, line in enumerate(self._lines, 1):
-            if line.isspace():
-                continue
+        for line_number, text in self._split_rows():
             try:
-                raw = msgspec.json.decode(line, type=_RawRow)
+                raw = msgspec.json.decode(text, type=_RawRow)
                 if raw.table == EXPORT_TABLE:
                     self._read_marker(raw)
                     continue
             except (ValueError, msgspec.DecodeError, RecursionError) as error:
-                if self.begin is not None and self._end is None and not line.endswith("\n"):
-                    break  # The file ends in the middle of this line.
-                fail(f"{self._file}, line {line_number}: {error}")
+                if self.begin is not None and self._end is None and not text.endswith("\n"):
+                    break  # The file ends in the middle of this row.
+                fail(f"{self._file}:{line_number}: {error}")
             count += 1
             yield line_number, raw
         self._check_whole(count)
+
+    def _split_rows(self) -> Iterator[tuple[int, str]]:
+        """Yield the number of each row's first line, and its JSON, which lacks a final LF if the file ends in it."""
+        lines = decode_lines(self._stream, self._file, ROW_CHARS_MAX)
+        try:
+            for number, line in lines:
+                if line.strip() == "{":
+                    yield number, self._read_indented_row(number, line, lines)
+                elif not line.isspace():
+                    yield number, line
+        except InputError as error:
+            may_be_cut = self.begin is not None and self._end is None
+            fail(f"{error}. If the file ends in this line, export or copy it again" if may_be_cut else str(error))
+
+    def _read_indented_row(self, number: int, first_line: str, lines: Iterator[tuple[int, str]]) -> str:
+        """Read up to the closing brace that is aligned with the opening one in `first_line`."""
+        last_line = first_line.rstrip().replace("{", "}")
+        row = io.StringIO()
+        row.write(first_line)
+        for _, line in lines:
+            row.write(line)
+            if row.tell() > ROW_CHARS_MAX:
+                raise InputError(self._file, number, f"row exceeds the limit of {ROW_CHARS_MAX} characters")
+            if line.rstrip() == last_line:
+                return row.getvalue()
+        return row.getvalue().rstrip()
 
     def _read_marker(self, raw: _RawRow) -> None:
         key = msgspec.json.decode(raw.key)
@@ -227,21 +275,19 @@ class _ExportReader:
             )
 
 
-def import_rows(file: Path, config: Config) -> RestoredState:
-    """Build a state from a JSON Lines file, or exit if it is incomplete or a row is invalid."""
+def import_rows(file: Path, config: Config, stream: IO[bytes] | None = None) -> RestoredState:
+    """Build a state from a JSON Lines file, or exit if it is incomplete or a row is invalid.
+
+    A caller that has already opened the file passes its `stream`.
+    """
     shared = config.shared
     application = APPLICATIONS[shared.application].state_machine()
     idempotency = IdempotencyStore(LIMITS)
     revocations = Table(REVOCATIONS_TABLE, str, Revocation, validate=False)
     tables = {table.name: table for table in (*application.tables(), idempotency.records, revocations)}
-    try:
-        with file.open(encoding="utf-8-sig") as lines:
-            reader = _ExportReader(file, lines)
-            _load_rows(file, reader, tables, shared.application)
-    except UnicodeDecodeError:
-        fail(f"{file} is not UTF-8 text, or ends in the middle of a character")
-    except OSError as error:
-        exit_with_os_error(error, file)
+    with nullcontext(stream) if stream else open_source(file) as source:
+        reader = _ExportReader(file, source)
+        _load_rows(file, reader, tables, shared.application)
     count = sum(map(len, tables.values()))
     if reader.begin is None and not count:
         fail(f"{file} has no rows, so its export may have failed. An empty cluster needs no restore")
@@ -290,4 +336,4 @@ def _load_rows(file: Path, reader: _ExportReader, tables: dict[str, Table[Any, A
             table[key] = row
         except (TypeError, ValueError, msgspec.DecodeError, OverflowError, RecursionError) as error:
             advice = "" if reader.begin else advise_on_old_export(application)
-            fail(f"{file}, line {line_number}: {error}{advice}")
+            fail(f"{file}:{line_number}: {error}{advice}")

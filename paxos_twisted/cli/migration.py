@@ -7,7 +7,7 @@ of its idempotency keys no longer match, so a retry is rejected as a reuse of th
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import IO, Any, Final
 
 import click
 import msgspec
@@ -36,9 +36,9 @@ _APPLICATION_TABLE_IDS: Final = range(1, 244)
 Rows = list[Any]
 
 
-def read_and_convert_backup(file: Path) -> RestoredState:
+def read_and_convert_backup(file: Path, stream: IO[bytes] | None = None) -> RestoredState:
     """Load a backup into memory in a supported format, or exit if it cannot be converted."""
-    backup = read_backup(file)
+    backup = read_backup(file, stream)
     if backup.header.format >= OLDEST_FORMAT:
         return backup
     name = backup.header.application

@@ -3,6 +3,7 @@
 import codecs
 import gzip
 import json
+import os
 import re
 from datetime import UTC, datetime
 from pathlib import Path
@@ -87,17 +88,17 @@ def test_empty_file_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str
 @pytest.mark.parametrize(
     ("line", "message"),
     [
-        ('{"table": "accounts", "key": "x", "row": 1}', "line 1: Expected `int`"),
+        ('{"table": "accounts", "key": "x", "row": 1}', "some.jsonl:1: Expected `int`"),
         ('{"table": "rooms", "key": 1, "row": 1}', "application bank has no table 'rooms'"),
-        (f'{{"table": "accounts", "key": 1, "row": {1 << 70}}}', "line 1: can't serialize"),
-        pytest.param('{"table": "accounts", "key": 1, "row": ' + "[" * 10**6, "line 1: ", id="deep"),
-        ('{"table": "accounts", "key": 1, "row": 1}\n' * 2, "line 2: duplicate key"),
+        (f'{{"table": "accounts", "key": 1, "row": {1 << 70}}}', "some.jsonl:1: can't serialize"),
+        pytest.param('{"table": "accounts", "key": 1, "row": ' + "[" * 10**6, "some.jsonl:1: ", id="deep"),
+        ('{"table": "accounts", "key": 1, "row": 1}\n' * 2, "some.jsonl:2: duplicate key"),
         (
             '{"table": "paxos.revocations", "key": "node-x", "row": {"revoked_until_ms": 1}}',
-            "line 1: invalid user name",
+            "some.jsonl:1: invalid user name",
         ),
-        ('{"table": "paxos.export", "key": "middle", "row": {}}', "line 1: table paxos.export has only the keys"),
-        ("hello", "line 1: JSON is malformed"),
+        ('{"table": "paxos.export", "key": "middle", "row": {}}', "some.jsonl:1: table paxos.export has only the keys"),
+        ("hello", "some.jsonl:1: JSON is malformed"),
     ],
 )
 def test_malformed_line_is_reported(
@@ -150,7 +151,7 @@ VALID_ROWS: dict[str, dict[str, tuple[Any, Any]]] = {
         ("kv", "owners", (7, [1000, 2, ["k"]]), "application kv has no table 'owners'"),
         ("auction", "events", None, 'table events, key ["a",0]: the event is missing'),
         ("auction", "auctions", None, 'table auctions, key "a": the auction is missing'),
-        ("auction", "auctions", ("a", [1, 9, 0, 0, 9, -5, "", 0]), "line 1: Expected `int` >= 0"),
+        ("auction", "auctions", ("a", [1, 9, 0, 0, 9, -5, "", 0]), "some.jsonl:1: Expected `int` >= 0"),
         ("auction", "events.horizon", (0, -1), "table events.horizon, key 0"),
     ],
 )
@@ -224,3 +225,65 @@ def test_older_export_is_restored_with_a_notice(tmp_path: Path, exported: list[b
     result = restore_lines(tmp_path, [line for line in exported if b'"accounts"' in line])
     assert result.exit_code == 0
     assert "whether it is complete could not be checked. Rows found: 3" in result.stderr
+
+
+def reformat(text: bytes, **options: Any) -> bytes:
+    return b"".join(json.dumps(json.loads(line), **options).encode() + b"\n" for line in text.splitlines())
+
+
+VARIANTS = {
+    "CR": lambda text: text.replace(b"\n", b"\r"),
+    "blank lines and spaces": lambda text: b"\n" + text.replace(b"\n", b" \t\n\n"),
+    "no final newline": bytes.rstrip,
+    "sorted keys": lambda text: reformat(text, sort_keys=True),
+    "jq": lambda text: reformat(text, indent=2),
+    "jq on Windows": lambda text: codecs.BOM_UTF8 + reformat(text, indent="\t").replace(b"\n", b"\r\n").rstrip(),
+}
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_variant_of_an_export_gives_the_same_state(tmp_path: Path, exported: list[bytes], variant: str) -> None:
+    (tmp_path / "a.jsonl").write_bytes(VARIANTS[variant](b"".join(exported)))
+    restored = import_rows(tmp_path / "a.jsonl", load(tmp_path / "cluster.yml"))
+    assert dict(ArchiveReplayer(restored).state.application.accounts.items()) == {1: 10, 2: 20, 3: 30}
+    assert restored.time_ms == 1_800_000_000_000
+
+
+def test_indented_export_is_refused_wherever_it_is_cut(tmp_path: Path, exported: list[bytes]) -> None:
+    whole = reformat(b"".join(exported), indent=2).rstrip()
+    config = load(tmp_path / "cluster.yml")
+    for size in range(len(whole)):
+        (tmp_path / "a.jsonl").write_bytes(whole[:size])
+        with pytest.raises(SystemExit):
+            import_rows(tmp_path / "a.jsonl", config)
+
+
+@pytest.mark.parametrize("is_export", [True, False])
+def test_pipe_is_restored(tmp_path: Path, exported: list[bytes], is_export: bool) -> None:
+    reader, writer = os.pipe()
+    with open(writer, "wb") as stream:
+        stream.write(b"".join(exported) if is_export else (tmp_path / "a.backup").read_bytes())
+    with open(reader, "rb"):
+        result = paxosctl(tmp_path, "restore", f"/dev/fd/{reader}", "all")
+    assert result.exit_code == 0, result.stderr
+    assert ("an export has no users" in result.stderr) == is_export
+
+
+def test_backup_is_exported_from_standard_input(tmp_path: Path, exported: list[bytes]) -> None:
+    result = CliRunner().invoke(main.cli, ["export", "-"], input=(tmp_path / "a.backup").read_bytes())
+    assert result.stdout_bytes == b"".join(exported)
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [
+        (b"\n" + b"x" * 2000, "a.jsonl:2: line exceeds the limit"),
+        (b"{\n" + b" 1,\n" * 2000, "a.jsonl:1: row exceeds the limit"),
+        ("{}\n".encode("utf-16"), "a.jsonl:1: not UTF-8 text"),
+    ],
+    ids=["long line", "long row", "UTF-16"],
+)
+def test_wrong_file_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, content: bytes, message: str) -> None:
+    monkeypatch.setattr("paxos_twisted.cli.export.ROW_CHARS_MAX", 1000, raising=False)
+    (tmp_path / "cluster.yml").write_text(CONFIG.format("bank"))
+    assert message in restore_lines(tmp_path, [content]).stderr
