@@ -23,6 +23,7 @@ from paxos_twisted.protocol.command import UserChange, split_run
 from paxos_twisted.security.identity import (
     REVOCATION_FILE,
     IdentityError,
+    locate_credentials,
     read_cutoffs,
     read_issue_times,
     read_revoked_nodes,
@@ -149,15 +150,23 @@ def apply_cutoffs(state: ReplicatedState, file: Path, incarnation: str) -> list[
     return list(filter(None, notices))
 
 
+def read_recent_issue_times(config: Config, name: str) -> tuple[int, ...]:
+    """Return the issue times that a revocation of `name` must cover, or exit if the CA's log cannot be read."""
+    try:
+        return tuple(read_issue_times(locate_credentials(config.cert_dir), name)[-REVOKED_ISSUE_TIMES_MAX:])
+    except IdentityError as error:
+        fail(f"{error}. Nothing was changed, because the revocation could miss a certificate")
+
+
 def apply_revocation_file(state: ReplicatedState, config: Config, *, is_whole_cluster: bool) -> list[str]:
     """Revoke the nodes that the CA's file lists, and return notices of how that file and the state differed.
 
     Nodes that are restored one by one must get the same state, whatever the files on their hosts say. The state then
     stays unchanged, and each node rejects those certificates because of its own file.
     """
-    file = config.cert_dir / REVOCATION_FILE
+    file = locate_credentials(config.cert_dir) / REVOCATION_FILE
     try:
-        listed = set(map(int, read_revoked_nodes(config.cert_dir)))
+        listed = set(map(int, read_revoked_nodes(file.parent)))
     except IdentityError as error:
         fail(str(error))
     revoked = set(state.users.revoked_nodes())
@@ -167,7 +176,7 @@ def apply_revocation_file(state: ReplicatedState, config: Config, *, is_whole_cl
         if node in revoked:
             notices.append(f"{name} is revoked, but {file} does not list it. If the CA is the same, add that line")
         elif is_whole_cluster:
-            issued_ms = tuple(read_issue_times(config.cert_dir, name)[-REVOKED_ISSUE_TIMES_MAX:])
+            issued_ms = read_recent_issue_times(config, name)
             apply_revocation(state, name, Revocation(time.time_ns() // 1_000_000, issued_ms))
             notices.append(f"{name} stays revoked, because {file} lists it")
         else:

@@ -22,8 +22,9 @@ from paxos_twisted.cli.command_line import (
     post_to_any_node,
     print_json,
 )
-from paxos_twisted.common.console import make_console
-from paxos_twisted.common.limits import PASSWORD_CHARACTERS_MIN, REVOKED_ISSUE_TIMES_MAX, STATE_QUOTA_MIB_MAX
+from paxos_twisted.cli.revocations import read_recent_issue_times
+from paxos_twisted.cli.tables import print_table
+from paxos_twisted.common.limits import PASSWORD_CHARACTERS_MIN, STATE_QUOTA_MIB_MAX
 from paxos_twisted.common.output_file import replace_file
 from paxos_twisted.common.principal import NODE
 from paxos_twisted.common.time_format import format_time
@@ -33,10 +34,10 @@ from paxos_twisted.security.identity import (
     REVOCATION_FILE,
     IdentityError,
     locate_credentials,
-    read_issue_times,
     read_revoked_nodes,
 )
-from paxos_twisted.security.password import derive_token
+from paxos_twisted.security.password import derive_token, normalize_password
+from paxos_twisted.security.password_prompt import prompt_password
 from paxos_twisted.statemachine.known_permissions import UNKNOWN_PERMISSION
 from paxos_twisted.statemachine.users import TOKENS_MAX, hash_token
 
@@ -62,8 +63,10 @@ def _prompt_password_token(options: GlobalOptions, config: Config, name: str) ->
         identity = caller.get()
     except NodeError as error:
         fail(str(error))
-    password = click.prompt("New password", hide_input=True, confirmation_prompt=True, err=True)
-    if len(password) < PASSWORD_CHARACTERS_MIN:
+    password = prompt_password("New password")
+    if normalize_password(prompt_password("Repeat for confirmation")) != normalize_password(password):
+        fail("the two passwords differ; nothing was changed")
+    if len(normalize_password(password)) < PASSWORD_CHARACTERS_MIN:
         fail(f"the password must have at least {PASSWORD_CHARACTERS_MIN} characters")
     return derive_token(identity.credentials.principal.cluster, name, password)
 
@@ -90,7 +93,7 @@ def list_users(options: GlobalOptions) -> None:
     for user in users:
         usage = f"{user['bytes'] / 2**20:.0f} of {user['quota_bytes'] / 2**20:.0f} MiB"
         table.add_row(user["name"], ", ".join(user["permissions"]), usage)
-    make_console().print(table)
+    print_table(table)
 
 
 @user_group.command("add")
@@ -211,10 +214,7 @@ def _format_permissions(permissions: Iterable[str]) -> str:
 
 
 def _revocation_fields(config: Config, name: str) -> dict[str, Any]:
-    return {
-        "issued_ms": read_issue_times(config.cert_dir, name)[-REVOKED_ISSUE_TIMES_MAX:],
-        "caller_ms": int(time.time() * 1000),
-    }
+    return {"issued_ms": read_recent_issue_times(config, name), "caller_ms": int(time.time() * 1000)}
 
 
 def _change_user(options: GlobalOptions, config: Config, kind: str, name: str, fields: dict[str, Any]) -> Any:

@@ -42,6 +42,7 @@ from paxos_twisted.security.identity import (
     load_credentials,
     parse_trust_anchors,
     read_cutoffs,
+    read_pem,
 )
 
 VALIDITY_DAYS: Final = 365
@@ -124,7 +125,7 @@ def issue_certificates(
     existing_users = {file.stem for file in directory.glob("*.crt") if USER_NAME_PATTERN.fullmatch(file.stem)}
     for user in sorted({*users, *existing_users}):
         subjects[user] = USER, user, []
-    anchors = parse_trust_anchors(cert_file, cert_file.read_bytes())
+    anchors = parse_trust_anchors(cert_file, read_pem(cert_file))
     issuers = [x509.load_pem_x509_certificate(anchor.pem) for anchor in anchors]
     cutoffs = read_cutoffs(directory / CUTOFF_FILE)
     to_issue = []
@@ -162,8 +163,8 @@ def check_key_pairs(directory: Path) -> None:
     for file in sorted(directory.glob("*.crt")):
         key_file = file.with_suffix(".key")
         try:
-            key = serialization.load_pem_private_key(key_file.read_bytes(), None)
-        except (OSError, TypeError, ValueError, UnsupportedAlgorithm):
+            key = serialization.load_pem_private_key(read_pem(key_file), None)
+        except (TypeError, ValueError, UnsupportedAlgorithm):
             continue  # Its owner may have taken it away or encrypted it.
         if file.stem != CA_NAME and key.public_key() != _read_chain(file)[0].public_key():
             raise IdentityError(f"{key_file} does not match {file}; {RENEW_HINT}")
@@ -174,7 +175,7 @@ def list_certificates(directory: Path) -> list[CertificateInfo]:
     certificates = []
     for file in sorted(directory.glob("*.crt"), key=lambda file: (file.stem != CA_NAME, file.stem)):
         if file.stem == CA_NAME:
-            for anchor in parse_trust_anchors(file, file.read_bytes()):
+            for anchor in parse_trust_anchors(file, read_pem(file)):
                 expires_at = dt.datetime.fromtimestamp(anchor.expires_s, dt.UTC)
                 certificates.append(CertificateInfo(CA_NAME, f"spiffe://{anchor.trust_domain}", expires_at))
         else:
@@ -186,8 +187,9 @@ def list_certificates(directory: Path) -> list[CertificateInfo]:
 
 
 def _read_chain(file: Path) -> list[x509.Certificate]:
+    pem = read_pem(file)
     try:
-        return x509.load_pem_x509_certificates(file.read_bytes())
+        return x509.load_pem_x509_certificates(pem)
     except ValueError as error:
         raise IdentityError(f"{file} is not a PEM certificate") from error
 
@@ -230,12 +232,13 @@ def _is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bo
 
 
 def _load_authority(key_file: Path, certificate: x509.Certificate, trust_domain: str) -> _Authority:
-    try:
-        key = serialization.load_pem_private_key(key_file.read_bytes(), None)
-    except FileNotFoundError as error:
+    if not key_file.exists():
         raise IdentityError(
             f"{key_file} not found; issue certificates on the host that has the CA key and copy them here"
-        ) from error
+        )
+    pem = read_pem(key_file)
+    try:
+        key = serialization.load_pem_private_key(pem, None)
     except TypeError as error:
         raise IdentityError(f"{key_file} has a passphrase; decrypt it with `openssl pkey`") from error
     except (ValueError, UnsupportedAlgorithm) as error:
@@ -253,7 +256,7 @@ def _check_authority(cert_file: Path, authority: _Authority, hosts: list[str]) -
     """Issue and verify a trial certificate, so that a weak or constrained CA never replaces working certificates."""
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
-        (directory / cert_file.name).write_bytes(cert_file.read_bytes())
+        (directory / cert_file.name).write_bytes(read_pem(cert_file))
         _issue_certificate(authority, directory, "trial", f"{USER}/-", hosts, 0)
         try:
             load_credentials(directory / "trial.crt")
@@ -300,10 +303,17 @@ def _issue_certificate(
             key_id = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(extension.value)
             builder = builder.add_extension(key_id, False)
     certificate = builder.sign(ca_key, None if isinstance(ca_key, ed25519.Ed25519PrivateKey) else hashes.SHA256())
-    with (directory / ISSUE_LOG_FILE).open("a", encoding="ascii") as issue_log:
-        issue_log.write(f"{name} {certificate.serial_number >> SERIAL_RANDOM_BITS}\n")
+    _record_issue(directory / ISSUE_LOG_FILE, name, certificate.serial_number >> SERIAL_RANDOM_BITS)
     _write_key(directory / f"{name}.key", private_key)
     write_atomically(directory / f"{name}.crt", certificate.public_bytes(serialization.Encoding.PEM), 0o644)
+
+
+def _record_issue(file: Path, name: str, issued_ms: int) -> None:
+    with file.open("a+b") as issue_log:
+        issue_log.seek(max(issue_log.tell() - 1, 0))
+        if issue_log.read(1) not in (b"", b"\n"):  # An editor may have left the last line unterminated.
+            issue_log.write(b"\n")
+        issue_log.write(f"{name} {issued_ms}\n".encode())
 
 
 def _make_builder(

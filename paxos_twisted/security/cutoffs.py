@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from paxos_twisted.common.principal import NODE, Principal
+from paxos_twisted.common.text_input import InputError, decode_text
 
 CUTOFF_FILE: Final = "ca.cutoffs"
 
@@ -47,19 +48,19 @@ def merge_cutoffs(entries: Iterable[tuple[str, Cutoff]]) -> dict[str, Cutoff]:
     return merged
 
 
-def parse_cutoffs(data: bytes) -> dict[str, Cutoff]:
+def parse_cutoffs(data: bytes, file: str) -> dict[str, Cutoff]:
     """Parse the contents of the file. A name may have several lines, as after a merge.
 
     Raises:
-        ValueError: The contents are malformed. The message continues the file's name.
+        InputError: The contents are malformed.
     """
     entries = []
-    for number, line in enumerate(data.decode("utf-8-sig", "replace").splitlines(), 1):
+    for number, line in enumerate(decode_text(data, file).split("\n"), 1):
         if match := _LINE.fullmatch(" ".join(line.split())):
             until_ms, *postdated_ms = map(int, match[3].split())
             entries.append((match[1], Cutoff(until_ms, tuple(postdated_ms), match[2] == "deleted")))
         elif line.strip():
-            raise ValueError(f"is malformed at line {number}: expected UTF-8 text such as 'ann revoked 1799454127000'")
+            raise InputError(file, number, "expected a revocation such as 'ann revoked 1799454127000'")
     return merge_cutoffs(entries)
 
 

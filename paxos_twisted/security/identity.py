@@ -18,8 +18,8 @@ import os
 import re
 import stat
 import time
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from pathlib import Path
@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.principal import NODE, OPERATOR, RENEW_HINT, USER, AuthenticationError, Principal
 from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.text_input import InputError, expand_path, read_bytes, read_lines, read_text
 from paxos_twisted.common.time_format import format_time
 from paxos_twisted.security.cutoffs import CUTOFF_FILE, Cutoff, is_revoked, parse_cutoffs
 
@@ -71,6 +72,9 @@ ISSUE_LOG_FILE: Final = f"{CA_NAME}.dates"
 
 REVOCATION_FILE: Final = f"{CA_NAME}.revoked"
 """Optional file that lists the nodes with revoked certificates, one per line, such as "node-4"."""
+
+CREDENTIAL_FILE_BYTES_MAX: Final = 4 * 1024 * 1024
+"""Maximum size of a certificate, key, token or revocation file, and of a line of the issue log."""
 
 DAY_S: Final = 86_400
 NODE_GRACE_S: Final = 30 * DAY_S
@@ -224,13 +228,55 @@ def _get_trust_domain(fields: dict[str, Any]) -> str:
     return f"{CA_NAME}-{hashlib.sha256(subject.encode()).hexdigest()[:16]}"
 
 
-def read_issue_times(directory: Path, name: str) -> list[int]:
-    """Return the recorded issue times of the certificates for `name`, in Unix milliseconds, oldest first."""
+@contextmanager
+def _reading() -> Iterator[None]:
+    """Convert the `InputError` of a credential file into an `IdentityError`."""
     try:
-        text = (directory / ISSUE_LOG_FILE).read_text("ascii", "replace")
-    except OSError:
+        yield
+    except InputError as error:
+        raise IdentityError(str(error)) from error
+
+
+def _is_absent(file: Path) -> bool:
+    """Return whether an optional file does not exist. A broken link or a denied access must not hide a revocation."""
+    try:
+        file.lstat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return False
+
+
+def read_pem(file: Path) -> bytes:
+    """Return the contents of a certificate or key file. The text between its PEM blocks may have any encoding.
+
+    Raises:
+        IdentityError: The file is unreadable, too large or binary.
+    """
+    with _reading():
+        data = read_bytes(file, CREDENTIAL_FILE_BYTES_MAX)
+    if b"\0" in data and b"-----BEGIN " not in data:
+        raise IdentityError(f"{file} is not a PEM file; convert it from DER or UTF-16 to PEM in UTF-8")
+    return data
+
+
+def read_issue_times(directory: Path, name: str) -> list[int]:
+    """Return the recorded issue times of the certificates for `name`, in Unix milliseconds, oldest first.
+
+    Raises:
+        IdentityError: The issue log exists but is unreadable or malformed.
+    """
+    file = directory / ISSUE_LOG_FILE
+    if _is_absent(file):
         return []
-    return sorted(map(int, re.findall(rf"^{re.escape(name)} (\d{{1,14}})$", text, re.MULTILINE)))
+    times_ms = []
+    with _reading():
+        for number, line in read_lines(file, CREDENTIAL_FILE_BYTES_MAX):
+            if match := re.fullmatch(r"([a-z0-9._-]+)\s+([0-9]{1,14})", line.strip()):
+                if match[1] == name:
+                    times_ms.append(int(match[2]))
+            elif line.strip():
+                raise InputError(file, number, "expected a name and an issue time, such as 'ann 1799454127000'")
+    return sorted(times_ms)
 
 
 def read_revoked_nodes(directory: Path) -> frozenset[str]:
@@ -240,15 +286,14 @@ def read_revoked_nodes(directory: Path) -> frozenset[str]:
         IdentityError: The file exists but is unreadable or malformed.
     """
     file = directory / REVOCATION_FILE
-    entry_pattern = re.compile(rf"{NODE}-([1-9]\d*)")
-    try:
-        text = file.read_text("ascii", "replace")
-    except FileNotFoundError:
+    if _is_absent(file):
         return frozenset()
-    except OSError as error:
-        raise IdentityError(f"{file} cannot be read: {error.strerror}") from error
-    if entry_pattern.sub("", text).strip():
-        raise IdentityError(f"{file} is malformed: each line must name a node, such as {NODE}-4")
+    entry_pattern = re.compile(rf"{NODE}-([1-9][0-9]{{0,8}})")
+    with _reading():
+        text = read_text(file, CREDENTIAL_FILE_BYTES_MAX)
+        for number, line in enumerate(text.split("\n"), 1):
+            if entry_pattern.sub("", line).strip():
+                raise InputError(file, number, f"each line must name a node, such as {NODE}-4")
     return frozenset(entry_pattern.findall(text))
 
 
@@ -258,14 +303,10 @@ def read_cutoffs(file: Path) -> dict[str, Cutoff]:
     Raises:
         IdentityError: The file exists but is unreadable or malformed.
     """
-    try:
-        return parse_cutoffs(file.read_bytes())
-    except FileNotFoundError:
+    if _is_absent(file):
         return {}
-    except OSError as error:
-        raise IdentityError(f"{file} cannot be read: {error.strerror}") from error
-    except ValueError as error:
-        raise IdentityError(f"{file} {error}") from error
+    with _reading():
+        return parse_cutoffs(read_bytes(file, CREDENTIAL_FILE_BYTES_MAX), str(file))
 
 
 def describe_tls_error(reason: str, *, is_established: bool) -> str:
@@ -309,12 +350,22 @@ class Identity:
         file: The certificate or token file, or the CA certificate if `token` is given.
         on_warning: Receives reload errors, and a daily warning when the certificate is about to expire.
         token: An authentication token that does not come from a file.
+        fallback_tokens: The tokens to try if a node rejects `token`. See `derive_login_tokens`.
 
     Raises:
         IdentityError: The credentials cannot be loaded.
     """
 
-    def __init__(self, file: Path, on_warning: Callable[[str], object] = _log_warning, *, token: str = "") -> None:
+    def __init__(
+        self,
+        file: Path,
+        on_warning: Callable[[str], object] = _log_warning,
+        *,
+        token: str = "",
+        fallback_tokens: Sequence[str] = (),
+    ) -> None:
+        file = expand_path(file)
+        self.fallback_tokens = fallback_tokens
         self._token = token
         self._on_warning = on_warning
         self._file = file.absolute()  # The program may change its working directory.
@@ -476,7 +527,7 @@ def load_client_identity(directory: Path, path: str | None = None) -> Identity:
     directory = locate_credentials(directory)
     if not path and (token := os.environ.get("PAXOS_TOKEN")):
         return make_token_identity(directory, _parse_token(token, "PAXOS_TOKEN"))
-    if path and not path.endswith((".crt", TOKEN_SUFFIX)) and not os.access(path, os.F_OK):
+    if path and not path.endswith((".crt", TOKEN_SUFFIX)) and not os.access(expand_path(path), os.F_OK):
         raise IdentityError(  # The value may be the credential itself.
             "the identity (--identity or PAXOS_IDENTITY) is not the path of a certificate or token file; "
             "to pass a token's value, set PAXOS_TOKEN"
@@ -486,30 +537,33 @@ def load_client_identity(directory: Path, path: str | None = None) -> Identity:
 
 def locate_credentials(directory: Path) -> Path:
     """Return the certificate directory or, if it does not exist, its parent if that has the CA's certificate."""
+    directory = expand_path(directory)
     is_in_parent = not os.path.exists(directory) and os.path.exists(directory.parent / f"{CA_NAME}.crt")
     return directory.parent if is_in_parent else directory
 
 
-def make_token_identity(directory: Path, token: str) -> Identity:
+def make_token_identity(directory: Path, token: str, *fallback_tokens: str) -> Identity:
     """Create the identity of a user who authenticates with a token.
 
     Raises:
         IdentityError: The CA certificate in `directory` is missing or invalid.
     """
-    return Identity(directory / f"{CA_NAME}.crt", token=token.strip())
+    return Identity(directory / f"{CA_NAME}.crt", token=token.strip(), fallback_tokens=fallback_tokens)
 
 
 def _read_token(file: Path) -> str:
     try:
         if (mode := stat.S_IMODE(file.stat().st_mode)) & 0o027:
             raise IdentityError(f"{file} is accessible to other users (mode {mode:04o}); run: chmod 600 {file}")
-        return _parse_token(file.read_text("ascii", "replace"), str(file))
     except OSError as error:
         raise IdentityError(f"{file} cannot be read: {error.strerror}") from error
+    with _reading():
+        return _parse_token(read_text(file, CREDENTIAL_FILE_BYTES_MAX), str(file))
 
 
 def _parse_token(text: str, source: str) -> str:
-    if not re.fullmatch(rf"{USER_NAME_PATTERN.pattern}:[!-~]{{1,192}}", token := text.strip()):
+    token = text.removeprefix("\N{BYTE ORDER MARK}").strip()  # A shell keeps the mark in PAXOS_TOKEN=$(cat FILE).
+    if not re.fullmatch(rf"{USER_NAME_PATTERN.pattern}:[!-~]{{1,192}}", token):
         raise IdentityError(f"{source} does not contain a token; create one with `paxosctl user token`")
     return token
 
@@ -554,11 +608,11 @@ def load_credentials(file: Path) -> Credentials:
     for path in (ca_file,) if is_token_user else (file, key, ca_file):
         try:
             mode = stat.S_IMODE(path.stat().st_mode)
-            contents[path] = path.read_bytes()
         except FileNotFoundError as error:
             raise IdentityError(f"{path} does not exist; {ISSUE_HINT}") from error
         except OSError as error:
             raise IdentityError(f"{path} cannot be read: {error.strerror}") from error
+        contents[path] = read_pem(path)
         if contents[path].startswith(b"$ANSIBLE_VAULT;"):
             raise IdentityError(
                 f"{path} is encrypted with Ansible Vault; use a decrypted copy (docs/ansible.md#share-a-deployment)"

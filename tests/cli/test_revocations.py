@@ -248,9 +248,9 @@ def test_node_rejects_the_certificates_that_the_ca_has_cut_off():
 
 def test_cutoffs_survive_an_editor_and_a_merge():
     text = "\ufeffann  deleted 9 \r\n\r\nann revoked 5 7 12"
-    assert parse_cutoffs(text.encode()) == {"ann": Cutoff(9, (12,), is_deleted=True)}
-    with pytest.raises(ValueError, match="at line 2"):
-        parse_cutoffs(b"ann revoked 5\n=======\n")
+    assert parse_cutoffs(text.encode(), "ca.cutoffs") == {"ann": Cutoff(9, (12,), is_deleted=True)}
+    with pytest.raises(ValueError, match="cutoffs:2: "):
+        parse_cutoffs(b"ann revoked 5\n=======\n", "ca.cutoffs")
 
 
 @pytest.mark.parametrize("command", [["issue", "shop"], ["issue", "--new-ca"], ["renew"]])

@@ -236,7 +236,7 @@ class ClientHarness:
             application=application,
             timeouts=Timeouts(**timeouts),
             max_staleness_ms=max_staleness_ms,
-            identity=cast(Any, SimpleNamespace(token="", explain_rejection=lambda reason: reason))
+            identity=cast(Any, SimpleNamespace(token="", fallback_tokens=(), explain_rejection=lambda reason: reason))
             if is_encrypted
             else None,
             io=make_reactor_io(

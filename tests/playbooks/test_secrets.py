@@ -146,9 +146,9 @@ def swap_identities(controller: Controller) -> None:
             lambda controller: shutil.copy(controller.certs / "node-1.key", controller.certs / "operator.key"),
             "operator.key does not match",
         ),
-        (lambda controller: (controller.certs / "ca.revoked").write_text("<<<<<<<"), "ca.revoked is malformed"),
+        (lambda controller: (controller.certs / "ca.revoked").write_text("<<<<<<<"), "ca.revoked:1: each line"),
         (lambda controller: (controller.certs / "ca.revoked").write_text("node-2\n"), "revokes node 2"),
-        (lambda controller: (controller.certs / "ca.cutoffs").write_text("<<<<<<<"), "ca.cutoffs is malformed"),
+        (lambda controller: (controller.certs / "ca.cutoffs").write_text("<<<<<<<"), "ca.cutoffs:1: expected"),
         (
             lambda controller: (controller.certs / "ca.cutoffs").write_text(f"operator revoked {1 << 45}\n"),
             "dated ahead of this machine's clock",

@@ -595,7 +595,7 @@ def test_revocation_list_tolerates_missing_newline(tmp_path: Path) -> None:
 def test_corrupt_revocation_list_raises(tmp_path: Path, contents: bytes) -> None:
     issue_certificates(tmp_path, "demo", {})
     (tmp_path / "ca.revoked").write_bytes(contents)
-    with pytest.raises(IdentityError, match=r"ca\.revoked is malformed"):
+    with pytest.raises(IdentityError, match=r"ca\.revoked:1: "):
         load_credentials(tmp_path / "ca.crt")
 
 

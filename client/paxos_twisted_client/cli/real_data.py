@@ -39,11 +39,18 @@ def _find_data(config: Path, settings: ClientSettings) -> str:
 
     The check is a program of its own, because the admin API's client loads the engines, which this package must not.
     """
-    environment = dict(os.environ)
-    if settings.identity is not None and settings.identity.token:
-        environment |= {"PAXOS_IDENTITY": "", "PAXOS_TOKEN": settings.identity.token}
-    elif settings.identity_path:
-        environment["PAXOS_IDENTITY"] = settings.identity_path
+    identity = settings.identity
+    if identity is None or not identity.token:
+        return _run_check(config, {"PAXOS_IDENTITY": settings.identity_path} if settings.identity_path else {})
+    problems = [
+        _run_check(config, {"PAXOS_IDENTITY": "", "PAXOS_TOKEN": token})
+        for token in (identity.token, *identity.fallback_tokens)
+    ]
+    return problems[0] if all(problems) else ""
+
+
+def _run_check(config: Path, variables: dict[str, str]) -> str:
+    environment = os.environ | variables
     command = [sys.executable, "-P", "-m", "paxos_twisted.admin.occupancy", str(config)]
     check = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, env=environment, check=False)
     if not check.returncode:

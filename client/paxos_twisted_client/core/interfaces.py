@@ -1,6 +1,6 @@
 """The interfaces between the client core and the adapters that perform its I/O."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 from typing import Any, NamedTuple, Protocol
 
@@ -71,6 +71,11 @@ class ClientIdentity(Protocol):
     @property
     def token(self) -> str:
         """The authentication token, or "" for a user with a certificate."""
+        ...
+
+    @property
+    def fallback_tokens(self) -> Sequence[str]:
+        """The tokens to try if a node rejects `token`."""
         ...
 
     @property

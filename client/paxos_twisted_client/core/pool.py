@@ -67,6 +67,7 @@ from paxos_twisted_client.core.session import Request, Session
 from paxos_twisted_client.core.subscription import RangeWatch, Subscriber, Subscription
 from paxos_twisted_client.core.subscription_mover import SubscriptionMover
 from paxos_twisted_client.core.timeouts import AdaptiveTimeouts, Timeouts
+from paxos_twisted_client.core.token_choice import TokenChoice
 from paxos_twisted_client.limits import (
     DISCOVERY_STEPS_MAX,
     HOPS_MAX,
@@ -176,6 +177,7 @@ class Pool:
         self._io = io
         self._cluster = cluster
         self._identity = identity
+        self._tokens = TokenChoice(identity)
         self._view = view or ClusterView()
         self.incarnations = self._view.incarnations
         self._incarnation = self.incarnations.latest  # The incarnation to which the sessions belong.
@@ -619,7 +621,9 @@ class Pool:
         """Requeue the connection's requests, and continue discovery if the connection was in use."""
         address, text = connection.address, escape_control_chars(text)
         self._connections.pop(address, None)
+        has_other_token = False
         if self._identity is not None and connection.rejection and connection.rejection.reason == "certificate":
+            has_other_token = self._tokens.advance(address)
             text = self._identity.explain_rejection(text)
         if not self.is_confirmed or connection is self.current:
             self.last_error = text
@@ -627,7 +631,7 @@ class Pool:
             self._finder.suspect(address, self.now_ns())
         if connection.was_shed:
             self._dial_backoff.record_closed_handshake(address, text, self.now_ns())
-        elif connection.rejection is not None:
+        elif connection.rejection is not None and not has_other_token:
             self._rejections[address] = text
         was_active = connection is self.current or connection is self._candidate
         if connection.welcome is None or not self._forwarding.is_trusted(address):
@@ -867,7 +871,7 @@ class Pool:
         return since_ns is not None and now_ns - since_ns >= self._forwarding.redial_after_ns
 
     def _dial(self, address: Address, client: ClientId) -> NodeConnection:
-        token = "" if self._identity is None else self._identity.token
+        token = self._tokens.get(address)
         hello = ClientHello(
             PROTOCOL_VERSION, self._cluster, self.codec.application, client, token, self.codec.schema_digest
         )

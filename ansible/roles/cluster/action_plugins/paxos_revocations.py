@@ -41,9 +41,9 @@ NODE_NAME = re.compile(rf"{NODE}-[1-9]\d*")
 def parse(data: bytes, source: object) -> dict[str, Cutoff]:
     """Parse the contents of a ca.cutoffs, or raise `IdentityError`."""
     try:
-        return parse_cutoffs(data)
+        return parse_cutoffs(data, str(source))
     except ValueError as error:
-        raise IdentityError(f"{source} {error}") from None
+        raise IdentityError(str(error)) from None
 
 
 def find_additions(store: SecretStore, options: dict[str, Any]) -> tuple[dict[Path, bytes], set[str]]:
