@@ -21,8 +21,12 @@ def render_files() -> dict[Path, str]:
 def main(app_spec: str | None = None) -> None:
     """Write all dashboards, or print the dashboard for `app_spec`."""
     if app_spec is not None:
-        app = find_application(app_spec)
-        assert app is not None, f"unknown application {app_spec}"
+        try:
+            app = find_application(app_spec)
+        except ValueError as error:
+            sys.exit(str(error))
+        if app is None:
+            sys.exit(f"unknown application {app_spec}")
         print(render_json(application_dashboard(app.state_machine())), end="")
         return
     for path, text in render_files().items():

@@ -9,6 +9,7 @@ import inspect
 import sys
 from functools import cache
 from importlib import import_module
+from importlib.machinery import all_suffixes
 from importlib.util import find_spec
 from itertools import takewhile
 from pathlib import Path
@@ -20,9 +21,11 @@ import msgspec
 from paxos_twisted.apps.default_generator import TypeDrivenGenerator
 from paxos_twisted.apps.default_model import StateMachineModel
 from paxos_twisted.apps.generator import OpGenerator
+from paxos_twisted.apps.load_errors import describe_load_error, report_load_errors
 from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.common.caching import cache_by_class
 from paxos_twisted.common.format_version import OLDEST_FORMAT
+from paxos_twisted.common.text_input import expand_path
 from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
 from paxos_twisted.statemachine.applications.application import Application
 from paxos_twisted.statemachine.applications.fingerprint import is_custom
@@ -34,6 +37,9 @@ BUILTIN_APPS: Final = ("bank", "kv", "chat", "auction")
 
 ENTRY_POINT_GROUP: Final = "paxos_twisted.applications"
 """The entry point group in which installed packages register application modules."""
+
+SOURCE_BYTES_MAX: Final = 4 * 1024 * 1024
+"""Maximum size of an application file. Compiling it takes about a hundred times as much memory."""
 
 _DEFINITION_TYPES: Final = (Application, StateMachine)
 
@@ -95,7 +101,9 @@ def _find_component(module: str, submodule: str, base: Any) -> type[Any] | None:
     for name, may_be_imported in ((module, False), (f"{module}.{submodule}", False), (module, True)):
         if name != module and (not hasattr(sys.modules[module], "__path__") or find_spec(name) is None):
             continue
-        classes = [value for value in vars(import_module(name)).values() if inspect.isclass(value)]
+        with report_load_errors(name):
+            imported = import_module(name)
+        classes = [value for value in vars(imported).values() if inspect.isclass(value)]
         candidates = [
             cls
             for cls in classes
@@ -145,6 +153,22 @@ def _provides(package: str, definition: type[Any]) -> bool:
     """Return whether a package's application is some version of a class."""
     found = _find_component(package, "state_machine", _DEFINITION_TYPES)
     return found is not None and issubclass(found, definition)
+
+
+def _check_path(path: Path) -> None:
+    """Raise `ValueError` unless Python can import the file or directory."""
+    if not path.exists():
+        raise ValueError(f"{path} does not exist")
+    if (path / "pyproject.toml").exists() and not (path / "__init__.py").exists():
+        raise ValueError(f"{path} is a project; install it, and name its entry point or module")
+    if not path.is_dir() and not (path.is_file() and path.suffix in all_suffixes()):
+        raise ValueError(f"{path} is not a Python file; an application is a directory, or a file that ends in .py")
+    module = path.name if path.is_dir() else path.stem
+    if "." in module:
+        new_name = path.name.replace(module, module.replace(".", "_"), 1)
+        raise ValueError(f"{path}: the name of a Python module cannot contain a dot; rename it to {new_name}")
+    if path.suffix == ".py" and path.stat().st_size > SOURCE_BYTES_MAX:
+        raise ValueError(f"{path}: file exceeds the limit of {SOURCE_BYTES_MAX} bytes")
 
 
 def _import_file(path: Path) -> ModuleType:
@@ -247,13 +271,11 @@ def find_application(text: str, base_dir: Path = Path()) -> App | None:
     spec = text
     name = ""
     if "/" in text or text.endswith(".py"):
-        path = (base_dir / text).resolve()
+        path = (base_dir / expand_path(text)).resolve()
         spec = str(path)
-        if not path.exists():
-            raise ValueError(f"{path} does not exist")
-        if (path / "pyproject.toml").exists() and not (path / "__init__.py").exists():
-            raise ValueError(f"{path} is a project; install it, and name its entry point or module")
-        imported = _import_file(path)
+        _check_path(path)
+        with report_load_errors(spec):
+            imported = _import_file(path)
         module = imported.__name__
         if imported.__file__ is not None and not str(Path(imported.__file__).resolve()).startswith(spec):
             raise ValueError(
@@ -262,11 +284,13 @@ def find_application(text: str, base_dir: Path = Path()) -> App | None:
             )
     elif module := _list_entry_points().get(text, ""):
         name = text
-    elif _is_installed(text):
-        module = text
     else:
-        return None
-    import_module(module)
+        module = text
+        with report_load_errors(spec):  # The search imports the packages that contain the module.
+            if not _is_installed(module):
+                return None
+    with report_load_errors(spec):
+        import_module(module)
     definition = _find_component(module, "state_machine", _DEFINITION_TYPES)
     if definition is None:
         is_package = hasattr(sys.modules[module], "__path__")
@@ -278,6 +302,10 @@ def find_application(text: str, base_dir: Path = Path()) -> App | None:
         _check_single_lineage(definition)
     except TypeError as error:
         raise ValueError(f"{spec} is not a valid application: {error}") from error
+    except ValueError:
+        raise
+    except Exception as error:  # The application's `__init__` has failed.
+        raise describe_load_error(error, spec) from error
     registered = APPLICATIONS.setdefault(app.name, app)
     if registered.find_component("state_machine", _DEFINITION_TYPES) is not definition:
         raise ValueError(f"{spec}: application name {app.name} is already in use")

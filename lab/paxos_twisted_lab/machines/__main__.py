@@ -61,9 +61,8 @@ def make_run_state(backend: RemoteBackend) -> RunState:
     name = backend.directory.name
     config = backend.config
     agent_config = backend.agent_config
-    settings = config.path.read_text("utf-8") if config.path else ""
     state = RunState(
-        Report(name, f"Failover test: {name}", [], dict(backend.describe_environment()), settings),
+        Report(name, f"Failover test: {name}", [], dict(backend.describe_environment()), config.text),
         RelayClient(agent_config.relay),
     )
     if (grafana_url := agent_config.grafana_url or config.grafana_url) and agent_config.relay:
@@ -222,7 +221,10 @@ def list_scenarios(selection: str) -> None:
 @click.argument("application")
 def check(application: str) -> None:
     """Check that the test can generate operations for APPLICATION."""
-    app = find_application(application)
+    try:
+        app = find_application(application)
+    except ValueError as error:
+        sys.exit(str(error))
     if app is None:
         sys.exit("The test needs the application on the controller. Set cluster_application_source.")
     try:
