@@ -4,10 +4,11 @@ HTTP discovery (`http_sd_configs`) is unsuitable because Prometheus queries only
 the last response of a removed node forever.
 """
 
+import os
 import time
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import click
 import yaml
@@ -15,9 +16,12 @@ import yaml
 from paxos_twisted.admin.admin_client import MemberStatus, NodeError
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options
 from paxos_twisted.common.output_file import NamedPath, replace_file
+from paxos_twisted.common.text_input import InputError
 from paxos_twisted.config.config import Config
+from paxos_twisted.config.yaml_loader import parse_yaml, read_yaml
 
 POLL_INTERVAL_S: Final = 2.0
+TARGETS_BYTES_MAX: Final = 256 * 1024
 
 ScrapeTargets = Mapping[int, str]
 """HTTP addresses as host:port, by node ID."""
@@ -71,16 +75,18 @@ def prometheus_sd(options: GlobalOptions, file: Path) -> None:
 
 def _read_targets(file: Path, cluster: str) -> ScrapeTargets:
     """Read a target file, treating a missing file as empty. Exit if it is malformed or has another cluster's nodes."""
+    if not os.path.exists(file):
+        return {}
     try:
-        entries = yaml.safe_load(file.read_bytes()) or []
-        if others := {str(dict(entry["labels"]).get("cluster", cluster)) for entry in entries} - {cluster}:
+        entries: Any = read_yaml(file, TARGETS_BYTES_MAX)[0] or []
+        # PyYAML writes a name such as 08 without quotes, so it is read back as a number.
+        own_names = {cluster, str(parse_yaml(yaml.safe_dump(cluster))[0])}
+        if others := {str(dict(entry["labels"]).get("cluster", cluster)) for entry in entries} - own_names:
             fail(f"{file} has the targets of cluster {min(others)}, not {cluster}; choose another file or delete it")
         return {int(entry["labels"]["node"]): str(entry["targets"][0]) for entry in entries}
-    except FileNotFoundError:
-        return {}
-    except OSError as error:
-        fail(f"{file}: {error.strerror}")
-    except (yaml.YAMLError, LookupError, TypeError, ValueError):
+    except InputError as error:
+        fail(f"{error}. It is not a Prometheus target file. Nothing was changed" if error.line else str(error))
+    except (LookupError, TypeError, ValueError):
         fail(f"{file} is not a Prometheus target file. Nothing was changed")
 
 

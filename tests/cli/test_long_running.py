@@ -82,3 +82,18 @@ def test_target_discovery_keeps_other_files(run, tmp_path):
     result = run("members", [[]], "prometheus-sd", other)
     assert (result.exit_code, other.read_text()) == (1, text)
     assert "cluster other" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("- targets: ['a:1']\n  targets: ['b:1']\n  labels: {node: '1'}", 'targets.yml:2: duplicate key "targets"'),
+        ("#" * 300_000, "exceeds the limit"),
+    ],
+    ids=["duplicate key", "too large"],
+)
+def test_target_discovery_names_the_fault_of_its_file(run, tmp_path, text, message):
+    (file := tmp_path / "targets.yml").write_text(text)
+    result = run("members", [[]], "prometheus-sd", file)
+    assert (result.exit_code, file.read_text()) == (1, text)
+    assert message in result.stderr
