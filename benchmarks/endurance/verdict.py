@@ -70,6 +70,7 @@ def check_changes(acknowledged: list[Change], watches: list[list[Change]], repli
     live = {change for change in {change.key: change for change in seen}.values() if change.checksum is not None}
     lost = set(acknowledged).difference(seen)
     problems = {
+        "no write was acknowledged, so there is nothing to check": not acknowledged,
         f"{len(lost)} acknowledged writes are missing, such as {next(iter(lost), None)}": bool(lost),
         "a watch skipped or reordered revisions": any(after != before + 1 for before, after in pairwise(revisions)),
         # The workload never repeats a value or recreates a key.

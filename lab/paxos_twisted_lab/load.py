@@ -19,7 +19,7 @@ from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES
 from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
 from paxos_twisted.apps.registry import APPLICATIONS, BUILTIN_APPS
 from paxos_twisted.checker.failover.loaders import ClientTimeline, load_timelines
-from paxos_twisted.checker.history import History, read_history
+from paxos_twisted.checker.history import History, HistoryError, read_history
 from paxos_twisted.common.types import ReconnectCause
 from paxos_twisted_client.adapters.twisted import close_pool, make_reactor_io
 from paxos_twisted_client.cli.statistics import GapMeter, summarize
@@ -217,16 +217,26 @@ class Load:
         return operations
 
     def merge_remote_history(self, remote: RemoteHistory) -> None:
-        """Merge the history of a client on another host."""
+        """Merge the history of a client on another host.
+
+        Raises:
+            LoadError: The history is malformed or incomplete.
+        """
+        model = APPLICATIONS[self.backend.config.shared.application].make_model()
         with tempfile.NamedTemporaryFile() as file:
             file.writelines(remote.lines)
             file.flush()
-            history = read_history([Path(file.name)], APPLICATIONS[self.backend.config.shared.application].make_model())
+            try:
+                history = read_history([Path(file.name)], model)
+            except HistoryError as error:
+                raise LoadError(f"the history from {remote.host} is invalid: {error}") from error
+        if history.incomplete_sources:  # The merged history would pass for a whole one.
+            raise LoadError(f"the history from {remote.host} is incomplete")
         for operation in history.operations:  # Widen each interval by the clock uncertainty.
             operation.call -= self.backend.uncertainty_ns
             operation.end = None if operation.end is None else operation.end + self.backend.uncertainty_ns
         append_operations(self.history, history.operations)
-        (timeline,) = load_timelines(remote.lines)
+        (timeline,) = load_timelines(line.decode() for line in remote.lines)
         timeline.client = remote.host
         self.remote_timelines.append(timeline)
         self.completed += history.count("ok")

@@ -22,7 +22,9 @@ def explain(verdict: Verdict[Op, Result], history: History[Op, Result], model: C
         lines.append(f"Not checked: {verdict.reason}. To check it, define a CheckerModel.")
     if history.incomplete_sources and verdict.outcome is Outcome.VIOLATION:
         lines.append("The history is incomplete, and a missing write can look like a violation.")
-    if verdict.stage == INCOMPLETE_STAGE:
+    if verdict.stage == INCOMPLETE_STAGE and not history.count("ok"):
+        lines.append("The check is inconclusive: no operation returned a result, so there is nothing to check.")
+    elif verdict.stage == INCOMPLETE_STAGE:
         lines.append("The check is inconclusive: the recorded events show no violation, but the history is incomplete.")
     elif verdict.outcome is Outcome.UNKNOWN:
         lines.append(

@@ -12,27 +12,29 @@ unknown.
 The first and the last event of a recorded file show whether it is whole. See `paxos_twisted.common.history_marks`.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+import os
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Annotated, BinaryIO, Generic, Literal
+from typing import Generic
 
 import msgspec
-from msgspec import UNSET, Meta, UnsetType
+from msgspec import UNSET
 
 from paxos_twisted.apps.model import CheckerModel, Op, Operation, Outcome, Result
+from paxos_twisted.checker.event_line import LINE_CHARS_MAX, EventLine, TruncatedEventError, parse_event
+from paxos_twisted.checker.event_line import HistoryError as HistoryError  # noqa: PLC0414 - raised by this module too
 from paxos_twisted.common.history_marks import mark_first, mark_last
-
-LINE_BYTES_MAX = 1024 * 1024
-"""Maximum line length. Valid events are shorter, because commands are limited to `NATIVE_COMMAND_BYTES_MAX`."""
+from paxos_twisted.common.text_input import InputError, decode_lines, open_input
 
 OPERATIONS_MAX = 5_000_000
 """Maximum number of operations in a history. Each takes about 1 KB of memory."""
 
-EventType = Literal["invoke", "ok", "fail", "unknown"]
+MEMORY_MIB = 768
+"""Default limit on the estimated memory for checking the files of a history. It keeps the process below 1 GB."""
 
-
-class HistoryError(Exception):
-    """The history is malformed or inconsistent."""
+LINE_OVERHEAD_BYTES = 100
+OPERATION_OVERHEAD_BYTES = 450
+"""The memory that a check needs for each line and each operation, in addition to the length of the lines."""
 
 
 class History(Generic[Op, Result]):
@@ -138,7 +140,7 @@ class History(Generic[Op, Result]):
     ) -> Operation[Op, Result]:
         index = self._index.get((client, seq))
         if index is None:
-            raise HistoryError(f"request {seq} of client {client} completes ({outcome}) but was never invoked")
+            raise _never_invoked(client, seq, outcome)
         operation = self.operations[index]
         if operation.outcome != "open":
             location = f" in line {operation.end_line}" if operation.end_line else ""
@@ -161,41 +163,32 @@ class History(Generic[Op, Result]):
         return operation
 
 
-class _EventRecord(msgspec.Struct):
-    type: EventType
-    process: int
-    time: Annotated[int, Meta(ge=0)] | None = None
-    """Timestamp in nanoseconds. If omitted, events are ordered by line number."""
-    client: Annotated[int, Meta(ge=0)] | None = None
-    """Client ID. Defaults to `process`."""
-    seq: Annotated[int, Meta(ge=1)] | None = None
-    """Sequence number. If omitted, the client is assumed to have one request in flight at a time."""
-    op: msgspec.Raw | UnsetType = UNSET
-    result: msgspec.Raw | UnsetType = UNSET
-    reason: str = ""
-    first: bool = False
-    events: Annotated[int, Meta(ge=0)] = 0
+def read_history(
+    paths: Sequence[Path | str],
+    model: CheckerModel[Op, Result] | Callable[[bytes], CheckerModel[Op, Result]],
+    memory_mib: int = MEMORY_MIB,
+) -> History[Op, Result]:
+    """Merge files whose timestamps come from the same clock into one history. Each is read once, so it may be a pipe.
 
+    A file that lacks events, or whose last line a killed client left truncated, is read as far as it goes, and is
+    listed in `History.incomplete_sources`.
 
-_decode = msgspec.json.Decoder(_EventRecord).decode
-
-
-def read_history(paths: Sequence[Path | str], model: CheckerModel[Op, Result]) -> History[Op, Result]:
-    """Merge files whose timestamps come from the same clock into one history.
-
-    A killed client can leave a truncated last line, which is skipped with a warning. A file that lacks events is read
-    as far as it goes, and is listed in `History.incomplete_sources`.
+    Args:
+        paths: The files.
+        model: The application's model, or a function that selects it, given the JSON of the first operation.
+        memory_mib: The limit on the estimated memory for checking the history.
 
     Raises:
-        HistoryError: A line is malformed or contradicts an earlier one. The message starts with `file:line`.
-        OSError: A file cannot be read.
+        HistoryError: A file is unreadable or too large, or a line is malformed or contradicts an earlier one. The
+            message has the form `FILE:LINE: cause`.
     """
-    history: History[Op, Result] = History()
-    for source, path in enumerate(paths):
-        history.sources.append(str(path))
-        with Path(path).open("rb") as file:
-            _read_file(file, history, model, source)
-    return history
+    reader = _HistoryReader(model, memory_mib, is_merging=len(paths) > 1)
+    try:
+        for path in paths:
+            reader.read_file(path)
+    except InputError as error:
+        raise HistoryError(str(error)) from error
+    return reader.history
 
 
 def write_history(history: History[Op, Result], model: CheckerModel[Op, Result]) -> Iterator[bytes]:
@@ -223,34 +216,108 @@ def write_history(history: History[Op, Result], model: CheckerModel[Op, Result])
         yield mark_last(text, event_count) if number == event_count else text
 
 
-def _read_file(file: BinaryIO, history: History[Op, Result], model: CheckerModel[Op, Result], source: int) -> None:
-    name = history.sources[source]
-    event_count = first_count = last_count = expected_count = 0  # The file may be a concatenation of several.
-    for line_number, raw in enumerate(_iter_lines(file), 1):
-        try:
-            if len(raw) > LINE_BYTES_MAX:
-                raise HistoryError(f"the line is longer than {LINE_BYTES_MAX} bytes")
-            if raw.isspace():
-                continue
+class _HistoryReader(Generic[Op, Result]):
+    def __init__(
+        self,
+        model: CheckerModel[Op, Result] | Callable[[bytes], CheckerModel[Op, Result]],
+        memory_mib: int,
+        *,
+        is_merging: bool,
+    ) -> None:
+        self.history: History[Op, Result] = History()
+        self._model = model
+        self._memory_mib = memory_mib
+        self._free_bytes = memory_mib * 2**20
+        self._is_merging = is_merging
+        self._has_times: bool | None = None
+
+    def read_file(self, path: Path | str) -> None:
+        history, name = self.history, str(path)
+        history.sources.append(name)
+        event_count = first_count = last_count = expected_count = 0  # The file may be a concatenation of several.
+        is_torn = False
+        for number, line in self._read_lines(path):
             try:
-                record = _decode(raw)
-                _add_record(record, history, model, source, line_number)
-            except (msgspec.DecodeError, UnicodeDecodeError) as error:
-                if not raw.endswith(b"\n") and not isinstance(error, msgspec.ValidationError):
-                    history.warnings.append(f"{name}:{line_number}: skipped truncated last line")
-                    continue
-                raise HistoryError(str(error)) from error
-        except HistoryError as error:
-            raise HistoryError(f"{name}:{line_number}: {error}") from error
-        event_count += 1
-        first_count += record.first
-        last_count += record.events > 0
-        expected_count += record.events
-    if problem := _describe_missing_events(event_count, first_count, last_count, expected_count):
-        history.incomplete_sources.append(name)
-        history.warnings.append(f"{name} is incomplete: {problem}")
-    elif not first_count:
-        history.warnings.append(f"{name} does not mark its first and last event, so it may be incomplete")
+                event = parse_event(line)
+                self._add_event(event, number)
+            except (HistoryError, msgspec.DecodeError) as error:
+                # A killed writer leaves the beginning of a valid line. Any other error is a mistake in the file.
+                is_torn = isinstance(error, TruncatedEventError) and not line.endswith("\n")
+                if not is_torn:
+                    raise InputError(name, number, str(error)) from error
+                history.warnings.append(f"{name}:{number}: skipped truncated last line")
+                break
+            event_count += 1
+            first_count += event.first
+            last_count += event.events > 0
+            expected_count += event.events
+        problem = _describe_missing_events(event_count, first_count, last_count, expected_count)
+        if problem or is_torn:  # The skipped line may be the very reply that shows a violation.
+            history.incomplete_sources.append(name)
+            history.warnings.append(f"{name} is incomplete: {problem or 'its last line ends inside a JSON object'}")
+        elif not first_count:
+            history.warnings.append(f"{name} does not mark its first and last event, so it may be incomplete")
+
+    def _read_lines(self, path: Path | str) -> Iterator[tuple[int, str]]:
+        """Yield the lines that are not blank, within the memory limit."""
+        too_large = f"the history exceeds the limit of {self._memory_mib} MiB of memory; raise --max-memory"
+        with open_input(path) as file:
+            if os.fstat(file.fileno()).st_size > self._free_bytes:  # A pipe reveals its size only as it is read.
+                raise InputError(path, None, too_large)
+            for number, line in decode_lines(file, path, LINE_CHARS_MAX, may_be_torn=True):
+                self._free_bytes -= LINE_OVERHEAD_BYTES + (len(line) if line.isascii() else len(line.encode()))
+                if self._free_bytes < OPERATION_OVERHEAD_BYTES * len(self.history.operations):
+                    raise InputError(path, number, too_large)
+                if not line.isspace():
+                    yield number, line
+
+    def _add_event(self, event: EventLine, line: int) -> None:
+        history, process = self.history, event.process
+        source = len(history.sources) - 1
+        time = self._get_time(event)
+        client = process if event.client is None else event.client
+        seq = event.seq or history.last_seq.get(client, 0) + (event.type == "invoke")
+        if event.type == "invoke":
+            if event.op is UNSET:
+                raise HistoryError('an "invoke" event requires an "op" field')
+            if not isinstance(self._model, CheckerModel):
+                self._model = self._model(bytes(event.op))
+            history.invoke(process, client, seq, self._model.decode_op(bytes(event.op)), time, source=source, line=line)
+            return
+        operation = history.find(client, seq)
+        if operation is None:
+            raise _never_invoked(client, seq, event.type)
+        model = self._model
+        assert isinstance(model, CheckerModel), "the first invocation selects the model"
+        if operation.source != source:
+            raise HistoryError(
+                f"request {seq} of client {client} was invoked in {history.sources[operation.source]}:"
+                f"{operation.call_line}; it must complete in the same file"
+            )
+        if event.op is not UNSET and model.decode_op(bytes(event.op)) != operation.op:
+            raise HistoryError(
+                f"request {seq} of client {client} completes with a different operation than was invoked "
+                f"in line {operation.call_line}"
+            )
+        if event.type == "ok":
+            if event.result is UNSET:
+                raise HistoryError('an "ok" event requires a "result" field')
+            history.ok(process, client, seq, model.decode_result(bytes(event.result)), time, line=line)
+        elif event.type == "fail":
+            history.fail(process, client, seq, event.reason, time, line=line)
+        else:
+            history.unknown(process, client, seq, event.reason, time, line=line)
+
+    def _get_time(self, event: EventLine) -> int:
+        # An event without a time would be sorted before all that have one, which can hide a stale read.
+        has_time = event.time is not None
+        if self._is_merging and not has_time:
+            raise HistoryError('merging several files requires a "time" field on every line')
+        if self._has_times is None:
+            self._has_times = has_time
+        elif has_time != self._has_times:
+            raise HistoryError('"time" must be on every line or on none')
+        return event.time or 0
 
 
 def _describe_missing_events(event_count: int, first_count: int, last_count: int, expected_count: int) -> str:
@@ -261,45 +328,8 @@ def _describe_missing_events(event_count: int, first_count: int, last_count: int
     return f"it has {event_count:,} of {expected_count:,} events" if event_count < expected_count else ""
 
 
-def _iter_lines(file: BinaryIO) -> Iterable[bytes]:
-    return iter(lambda: file.readline(LINE_BYTES_MAX + 1), b"")
-
-
-def _add_record(
-    record: _EventRecord, history: History[Op, Result], model: CheckerModel[Op, Result], source: int, line_number: int
-) -> None:
-    process, time = record.process, record.time
-    if time is None:
-        if source > 0:
-            raise HistoryError('merging several files requires a "time" field on every line')
-        time = 0
-    client = process if record.client is None else record.client
-    seq = record.seq or history.last_seq.get(client, 0) + (record.type == "invoke")
-    if record.type == "invoke":
-        if record.op is UNSET:
-            raise HistoryError('an "invoke" event requires an "op" field')
-        history.invoke(process, client, seq, model.decode_op(bytes(record.op)), time, source=source, line=line_number)
-        return
-    operation = history.find(client, seq)
-    if operation is not None:
-        if operation.source != source:
-            raise HistoryError(
-                f"request {seq} of client {client} was invoked in {history.sources[operation.source]}:"
-                f"{operation.call_line}; it must complete in the same file"
-            )
-        if record.op is not UNSET and model.decode_op(bytes(record.op)) != operation.op:
-            raise HistoryError(
-                f"request {seq} of client {client} completes with a different operation than was invoked "
-                f"in line {operation.call_line}"
-            )
-    if record.type == "ok":
-        if record.result is UNSET:
-            raise HistoryError('an "ok" event requires a "result" field')
-        history.ok(process, client, seq, model.decode_result(bytes(record.result)), time, line=line_number)
-    elif record.type == "fail":
-        history.fail(process, client, seq, record.reason, time, line=line_number)
-    else:
-        history.unknown(process, client, seq, record.reason, time, line=line_number)
+def _never_invoked(client: int, seq: int, outcome: Outcome) -> HistoryError:
+    return HistoryError(f"request {seq} of client {client} completes ({outcome}) but was never invoked")
 
 
 def _describe_first_invocation(operation: Operation[Op, Result], source: int) -> str:

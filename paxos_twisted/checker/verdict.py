@@ -7,7 +7,7 @@ from typing import Generic, NamedTuple
 from paxos_twisted.apps.model import Op, Operation, Result, State
 
 INCOMPLETE_STAGE = "input"
-"""The `Verdict.stage` of a history that has no violation, but lacks events."""
+"""The `Verdict.stage` of a history that has no violation, but lacks events or has no result to check."""
 
 
 class Outcome(Enum):
@@ -18,7 +18,7 @@ class Outcome(Enum):
     VIOLATION = "violation"
     """No linearization exists."""
     UNKNOWN = "unknown"
-    """The step budget ran out before the checker reached a conclusion, or the history is incomplete."""
+    """The step budget ran out before the checker reached a conclusion, or the history lacks evidence."""
     NOT_CHECKED = "not checked"
     """The model cannot decide this history, with any budget."""
 

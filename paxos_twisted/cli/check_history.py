@@ -1,6 +1,7 @@
 """`paxosctl check-history`: check recorded client histories for linearizability."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -11,10 +12,11 @@ from paxos_twisted.apps.cli_option import ApplicationType
 from paxos_twisted.apps.model import CheckerModel, Op, Result
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.explain import explain
-from paxos_twisted.checker.history import LINE_BYTES_MAX, History, HistoryError, read_history
+from paxos_twisted.checker.history import MEMORY_MIB, History, HistoryError, read_history
 from paxos_twisted.checker.linearizability import BUDGET_STEPS, check_linearizable
 from paxos_twisted.checker.result_validation import check_results
 from paxos_twisted.checker.verdict import INCOMPLETE_STAGE, Outcome, Verdict
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.user_path import UserPath
 
 EXIT_CODES = {Outcome.OK: 0, Outcome.VIOLATION: 3, Outcome.UNKNOWN: 4, Outcome.NOT_CHECKED: 4}
@@ -40,8 +42,7 @@ def check_history(
     """Check the combined history in `paths`.
 
     Raises:
-        HistoryError: A file is malformed or the model is unknown.
-        OSError: A file cannot be read.
+        HistoryError: A file is unreadable or malformed, or the model is unknown.
     """
     return check_files(paths, model_name, max_steps, fresh=fresh).verdict
 
@@ -57,43 +58,25 @@ def check_files(
     return CheckedHistory(check_loaded_history(model, history, max_steps), history, model)
 
 
-def detect_model(paths: Sequence[Path | str]) -> str:
-    """Detect the application from the first operation in the history files.
-
-    Falls back to "bank" if no file starts with a valid line, leaving the history reader to report the error.
+def detect_model(op: bytes) -> str:
+    """Return the name of the application that has an operation, given as JSON.
 
     Raises:
         HistoryError: No model recognizes the operation.
-        OSError: A file cannot be read.
     """
-    for path in paths:
-        with Path(path).open("rb") as file:
-            line = file.readline(LINE_BYTES_MAX)
+    complaints = []
+    for name, app in APPLICATIONS.items():
         try:
-            op = bytes(_decode_first_line(line).op)
-        except (msgspec.DecodeError, UnicodeDecodeError):
-            continue
-        type_hint = ""
-        for name, app in APPLICATIONS.items():
-            try:
-                app.make_model().decode_op(op)
-            except msgspec.DecodeError as error:
-                if str(error).startswith("Expected"):  # The operation exists, but a field has the wrong type.
-                    type_hint = f" ({name}: {error})"
-                continue
+            app.make_model().decode_op(op)
+        except msgspec.DecodeError as error:
+            if not str(error).startswith("unknown"):  # The kind of operation may exist, but a field is wrong.
+                complaints.append(f" ({name}: {error})")
+        else:
             return name
-        raise HistoryError(
-            f"{path}:1: no model recognizes the operation {op[:200].decode()}{type_hint}; tried "
-            f"{', '.join(APPLICATIONS)}. For a custom application, pass --model FILE.py"
-        )
-    return "bank"
-
-
-class _FirstLine(msgspec.Struct):
-    op: msgspec.Raw
-
-
-_decode_first_line = msgspec.json.Decoder(_FirstLine).decode
+    raise HistoryError(
+        f"no model recognizes the operation {op.decode()[:200]}{''.join(complaints)}; "
+        f"tried {', '.join(APPLICATIONS)}. For a custom application, pass --model FILE.py"
+    )
 
 
 def check_loaded_history(
@@ -106,7 +89,8 @@ def check_loaded_history(
         verdict = verdict._replace(findings=findings)
         if verdict.outcome is not Outcome.VIOLATION:
             verdict = verdict._replace(outcome=Outcome.VIOLATION, stage="results")
-    if history.incomplete_sources and verdict.outcome is Outcome.OK:  # The missing events could show a violation.
+    # Missing events could show a violation, and a history without a result is linearizable whatever the cluster did.
+    if verdict.outcome is Outcome.OK and (history.incomplete_sources or not history.count("ok")):
         verdict = verdict._replace(outcome=Outcome.UNKNOWN, stage=INCOMPLETE_STAGE)
     return verdict
 
@@ -117,7 +101,7 @@ def check_loaded_history(
     "--model",
     "model_name",
     type=ApplicationType(),
-    help="Application model. Default: detected from the first line.",
+    help="Application model. Default: detected from the first operation.",
 )
 @click.option(
     "--max-steps",
@@ -125,6 +109,14 @@ def check_loaded_history(
     default=BUDGET_STEPS,
     show_default=True,
     help="Search step limit. If it is reached, the verdict is unknown.",
+)
+@click.option(
+    "--max-memory",
+    type=click.IntRange(1),
+    default=MEMORY_MIB,
+    show_default=True,
+    metavar="MIB",
+    help="Refuse a history that needs more memory than this. An operation needs about 1 KB.",
 )
 @click.option(
     "--initial-state",
@@ -141,6 +133,7 @@ def check_history_command(
     files: tuple[Path, ...],
     model_name: str | None,
     max_steps: int,
+    max_memory: int,
     initial_state: str,
     output: str,
 ) -> None:
@@ -151,11 +144,28 @@ def check_history_command(
     \b
     Exit codes: 0 ok, 2 invalid arguments or file, 3 violation, 4 unknown or not checked.
     """  # noqa: D301 - Click interprets \b
+    checked = None
     try:
-        make_model = APPLICATIONS[model_name or detect_model(files)].make_model
-        history = read_history(files, make_model())
-    except (HistoryError, OSError) as error:
-        raise click.UsageError(str(error)) from error
+        with suppress(MemoryError):  # Reporting it has to wait until the history is freed.
+            checked = _read_and_check(files, model_name, max_steps, max_memory, initial_state)
+    except HistoryError as error:
+        raise click.UsageError(escape_control_chars(str(error))) from error
+    if checked is None:
+        raise click.UsageError(f"{', '.join(map(str, files))}: out of memory; check a shorter history")
+    click.echo(_format_json(checked) if output == "json" else _format_table(checked))
+    context.exit(EXIT_CODES[checked.verdict.outcome])
+
+
+def _read_and_check(
+    files: Sequence[Path], model_name: str | None, max_steps: int, max_memory: int, initial_state: str
+) -> CheckedHistory:
+    def select_model(first_op: bytes) -> CheckerModel[Any, Any]:
+        nonlocal model_name
+        model_name = model_name or detect_model(first_op)
+        return APPLICATIONS[model_name].make_model()
+
+    history = read_history(files, select_model, max_memory)
+    make_model = APPLICATIONS[model_name or "bank"].make_model  # Any model will do for a history without operations.
     model = make_model(fresh=initial_state == "empty")
     checked = CheckedHistory(check_loaded_history(model, history, max_steps), history, model)
     if initial_state == "empty" and checked.verdict.outcome is Outcome.VIOLATION:
@@ -163,8 +173,7 @@ def check_history_command(
         if otherwise is not Outcome.VIOLATION:
             assumption = "this verdict assumes that the cluster was empty when the history began"
             history.warnings.append(INITIAL_STATE_HINT if otherwise is Outcome.OK else assumption)
-    click.echo(_format_json(checked) if output == "json" else _format_table(checked))
-    context.exit(EXIT_CODES[checked.verdict.outcome])
+    return checked
 
 
 def _format_table(checked: CheckedHistory) -> str:
@@ -177,7 +186,7 @@ def _format_table(checked: CheckedHistory) -> str:
         ("unknown", str(history.count("unknown") + history.count("open"))),
         ("clients", str(len({operation.client for operation in history.operations}))),
         ("steps", f"{verdict.steps} ({verdict.stage})"),
-        *(("note", note) for note in history.warnings),
+        *(("note", escape_control_chars(note)) for note in history.warnings),
     ]
     lines = [f"{name:<12}{value}" for name, value in rows]
     explanation = checked.explanation()

@@ -76,6 +76,10 @@ def test_contradiction_is_found(watches: list[list[Change]], replica: set[Change
     assert problem in found
 
 
+def test_run_without_writes_does_not_pass() -> None:
+    assert check_changes([], [[]], [set()]) == ["no write was acknowledged, so there is nothing to check"]
+
+
 @pytest.mark.integration
 def test_short_run_survives_every_fault(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "benchmarks", "endurance", "--minutes", "0.2", "--output", str(tmp_path)]

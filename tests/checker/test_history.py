@@ -175,7 +175,7 @@ MALFORMED = [
         event_line("invoke", 7) + event_line("ok", 2, extra=RESULT_FIELD),
         "2: request 1 of client 5 completes at 2, before its invocation at 7",
     ),
-    ("invalid JSON", "what?\n" + event_line("invoke", 1), "1: JSON is malformed: invalid character (byte 0)"),
+    ("invalid JSON", "what?\n" + event_line("invoke", 1), "1: expected a JSON object, found 'what?'"),
     ("truncated line in the middle", event_line("invoke", 1)[:30] + "\n" + event_line("invoke", 1), "1: "),
     ("invalid Unicode", event_line("invoke", 1, op='{"kind":"\\ud800","account":1}'), "1: "),
 ]
@@ -191,7 +191,7 @@ class TestMalformedFiles:
         assert str(excinfo.value).startswith(f"{tmp_path / '0.jsonl'}:{expected}")
 
     def test_oversized_line_is_rejected(self, tmp_path: Path) -> None:
-        with pytest.raises(HistoryError, match="1: the line is longer than 1048576 bytes"):
+        with pytest.raises(HistoryError, match="1: line exceeds the limit of 1048576 characters"):
             read_texts(tmp_path, '{"type":"' + "x" * 3_000_000)
 
     def test_duplicate_request_across_files_is_rejected(self, tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from click.testing import CliRunner, Result
 from paxos_twisted.apps.bank.model import BankModel
 from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp, BankResult
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.checker.history import History, HistoryError, write_history
+from paxos_twisted.checker.history import HistoryError, write_history
 from paxos_twisted.checker.verdict import Outcome
 from paxos_twisted.cli.check_history import (
     check_history,
@@ -157,38 +157,27 @@ def test_check_history_python_api(tmp_path: Path) -> None:
         ('{"kind":"put","key":"a","value":"1"}', "kv"),
         ('{"kind":"get","key":"a"}', "kv"),
         ('{"kind":"list"}', "kv"),
-        ("", "bank"),
     ],
 )
-def test_model_is_detected_from_first_operation(tmp_path: Path, op: str, name: str) -> None:
-    path = tmp_path / "history.jsonl"
-    path.write_text(f'{{"type":"invoke","time":1,"process":0,"client":5,"seq":1,"op":{op}}}\n')
-    assert detect_model([path]) == name
+def test_model_is_detected_from_first_operation(op: str, name: str) -> None:
+    assert detect_model(op.encode()) == name
 
 
-def test_unknown_operation_does_not_default_to_bank(tmp_path: Path) -> None:
-    path = tmp_path / "history.jsonl"
-    path.write_text('{"type":"invoke","time":1,"process":0,"client":5,"seq":1,"op":{"kind":"fly","name":"visits"}}\n')
-    with pytest.raises(HistoryError, match=r'recognizes the operation {"kind":"fly".*}; tried bank, kv, chat, auction'):
-        detect_model([path])
+def test_unknown_operation_does_not_default_to_bank() -> None:
+    with pytest.raises(HistoryError, match=r'recognizes the operation {"kind":"fly".*; tried bank, kv, chat, auction'):
+        detect_model(b'{"kind":"fly","name":"visits"}')
 
 
-def test_wrong_field_type_is_reported(tmp_path: Path) -> None:
-    path = tmp_path / "history.jsonl"
-    path.write_text('{"type":"invoke","process":1,"op":{"kind":"put","key":"x","value":1}}\n')
+def test_wrong_field_type_is_reported() -> None:
     with pytest.raises(HistoryError, match=r"\(kv: Expected `str.*`, got `int` - at `\$.value`\)"):
-        detect_model([path])
+        detect_model(b'{"kind":"put","key":"x","value":1}')
 
 
-def test_chat_and_auction_models_are_detected(tmp_path: Path) -> None:
+def test_chat_and_auction_models_are_detected() -> None:
     for name in ("chat", "auction"):
         app = APPLICATIONS[name]
         for op in app.make_generator().make_final_reads(3):
-            path = tmp_path / f"{name}.jsonl"
-            recorded: History[object, object] = History()
-            recorded.invoke(0, 5, 1, op, 1)
-            path.write_bytes(b"".join(write_history(recorded, app.make_model())))
-            assert detect_model([path]) == name
+            assert detect_model(json.dumps(app.make_model().op_to_json(op)).encode()) == name
 
 
 @pytest.mark.parametrize(
@@ -227,7 +216,9 @@ def test_violation_in_an_incomplete_history_is_reported(tmp_path: Path) -> None:
 
 
 def test_handwritten_history_is_checked_with_a_note(tmp_path: Path) -> None:
-    (path := tmp_path / "typed.jsonl").write_text('{"type":"invoke","process":0,"op":{"kind":"get","key":"x"}}\n')
+    (path := tmp_path / "typed.jsonl").write_text(
+        '{"type":"invoke","process":0,"op":{"kind":"get","key":"x"}}\n{"type":"ok","process":0,"result":{"value":null}}\n'
+    )
     result = invoke(path)
     assert result.exit_code == 0
     assert "so it may be incomplete" in result.output

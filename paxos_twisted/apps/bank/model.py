@@ -27,14 +27,15 @@ ANY = None
 Projection = tuple[BankOp, BankResult | None]
 
 
-class _OpJson(msgspec.Struct):
+# A misspelled field must not get its default, because the checker would then judge another operation.
+class _OpJson(msgspec.Struct, forbid_unknown_fields=True):
     kind: str | int
     account: Account
     amount: int = 0
     to: Account = 0
 
 
-class _ResultJson(msgspec.Struct):
+class _ResultJson(msgspec.Struct, forbid_unknown_fields=True):
     account: int
     balance: int | None
     error: str | None = None

@@ -44,9 +44,10 @@ class _Base64(msgspec.Struct, forbid_unknown_fields=True):
 _JsonValue = str | _Base64 | None
 
 
-class _OpJson(msgspec.Struct):
+# A misspelled field must not get its default, because the checker would then judge another operation.
+class _OpJson(msgspec.Struct, forbid_unknown_fields=True):
     kind: str
-    key: str = ""
+    key: str | None = None
     value: _JsonValue = None
     expected: _JsonValue = None
     prefix: str = ""
@@ -55,7 +56,7 @@ class _OpJson(msgspec.Struct):
     amount: int = 1
 
 
-class _ResultJson(msgspec.Struct):
+class _ResultJson(msgspec.Struct, forbid_unknown_fields=True):
     error: str | None = None
     value: _JsonValue | msgspec.UnsetType = msgspec.UNSET
     done: bool | None = None
@@ -126,15 +127,17 @@ def decode_op(raw: bytes) -> KvOp:
     fields = _decode_op_json(raw)
     match fields.kind:
         case "get":
-            return Get(fields.key)
+            return Get(_require_key(fields))
         case "put":
-            return Put(fields.key, _decode_required_value(fields.value))
+            return Put(_require_key(fields), _decode_required_value(fields.value))
         case "delete":
-            return Delete(fields.key)
+            return Delete(_require_key(fields))
         case "cas":
-            return CompareAndSet(fields.key, _decode_value(fields.expected), _decode_required_value(fields.value))
+            return CompareAndSet(
+                _require_key(fields), _decode_value(fields.expected), _decode_required_value(fields.value)
+            )
         case "increment":
-            return msgspec.convert((Increment.__struct_config__.tag, fields.key, fields.amount), Increment)
+            return msgspec.convert((Increment.__struct_config__.tag, _require_key(fields), fields.amount), Increment)
         case "list":
             return msgspec.convert((4, fields.prefix, fields.after, fields.limit), List)
     raise msgspec.ValidationError(
@@ -171,6 +174,12 @@ def format_bytes(value: bytes) -> str:
     except UnicodeDecodeError:
         return repr(value)[2:-1]
     return escape_control_chars(text)
+
+
+def _require_key(fields: _OpJson) -> str:
+    if fields.key is None:
+        raise msgspec.ValidationError(f'the operation {fields.kind!r} requires a "key"')
+    return fields.key
 
 
 def _decode_value(value: Any) -> bytes | None:

@@ -1,11 +1,11 @@
 """Extraction of client outages from histories, and merging of node events."""
 
-import json
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import islice, takewhile
 from typing import Any
 
+from paxos_twisted.checker.event_line import EventLine, HistoryError, parse_event
 from paxos_twisted.checker.failover.model import ClientOutage, Event, Step
 
 
@@ -42,15 +42,17 @@ class ClientTimeline:
         self._last_request_failed = False
         self._steps: dict[tuple[Any, ...], Step] = {}
 
-    def add_line(self, line: Mapping[str, Any]) -> None:
-        """Process the next line of this client's history."""
-        time_ns = line["time"]
-        key = (line["client"], line["seq"])
-        if line["type"] == "invoke":
-            self.on_invoke(key, time_ns)
+    def add_event(self, event: EventLine) -> None:
+        """Process the next event of this client's history."""
+        if event.time is None or event.client is None or event.seq is None:
+            raise HistoryError('a timeline requires "time", "client" and "seq" on every line')
+        key = (event.client, event.seq)
+        if event.type == "invoke":
+            self.on_invoke(key, event.time)
         else:
-            steps = line.get("steps", ())
-            self.on_complete(key, time_ns, is_ok=line["type"] == "ok", sent_ns=line.get("sent") or 0, steps=steps)
+            self.on_complete(
+                key, event.time, is_ok=event.type == "ok", sent_ns=event.sent or 0, steps=event.steps or ()
+            )
 
     def on_invoke(self, key: tuple[int, int], time_ns: int) -> None:
         """Record the invocation of the request identified by `key`, a `(client, seq)` pair."""
@@ -112,16 +114,15 @@ class ClientTimeline:
         return ClientOutage(outage.client, outage.start_ns, outage.end_ns, outage.sent_ns, outage_steps)
 
 
-def load_timelines(lines: Iterable[bytes | str]) -> list[ClientTimeline]:
-    """Build a timeline for each client process in a history, skipping lines that are not valid JSON."""
+def load_timelines(lines: Iterable[str]) -> list[ClientTimeline]:
+    """Build a timeline for each client process in a recorded history.
+
+    Raises:
+        HistoryError: A line is malformed. Skipping it could hide an outage.
+    """
     clients: dict[int, ClientTimeline] = {}
-    for text in lines:
-        try:
-            line = json.loads(text)
-        except ValueError:
-            continue
-        process = line["process"]
-        if process not in clients:
-            clients[process] = ClientTimeline(str(process + 1))
-        clients[process].add_line(line)
+    for event in (parse_event(line) for line in lines if line.strip()):
+        if event.process not in clients:
+            clients[event.process] = ClientTimeline(str(event.process + 1))
+        clients[event.process].add_event(event)
     return [clients[process] for process in sorted(clients)]
