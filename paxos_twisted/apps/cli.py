@@ -4,26 +4,31 @@ An `AppCli` is enough to generate a complete program with a prompt, subcommands,
 `docs/new-application.md`.
 """
 
-import dataclasses
 import inspect
-import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property, partial
 from random import Random
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 import click
 import msgspec
 from click.core import ParameterSource
 
-from paxos_twisted.apps.field_names import decode_named
 from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
 from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.apps.registry import APPLICATIONS, App
-from paxos_twisted.apps.struct_json import get_kind, to_kebab_case
+from paxos_twisted.apps.struct_json import to_kebab_case
+from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.words import split_words
 from paxos_twisted.statemachine.applications.methods import Declined, ReturnValue
 from paxos_twisted.statemachine.optional import get_client_operations
+
+if TYPE_CHECKING:
+    from paxos_twisted.apps import argument_parser, value_format
+else:
+    argument_parser = LazyModule("paxos_twisted.apps.argument_parser")
+    value_format = LazyModule("paxos_twisted.apps.value_format")
 
 BUILTIN_COMMANDS: Final = {
     "status": "show the connection and round-trip times",
@@ -61,7 +66,7 @@ class CliArgument(NamedTuple):
     accepts_stdin: bool = False
     """Whether a subcommand reads the argument from stdin if it is omitted. Valid only on the last required argument."""
     strip_newline: bool = False
-    """Whether to remove one trailing newline from a value read from stdin."""
+    """Whether stdin is decoded as a text file, without its final newline. Otherwise, every byte is kept."""
 
 
 class CliCommand(NamedTuple):
@@ -123,6 +128,7 @@ class AppCli:
     """The singular noun for an operation in messages. Its plural is formed by appending "s"."""
     commands: Sequence[CliCommand] = ()
     """The commands. By default, each of the application's public methods is a command."""
+    _has_derived_commands = False
 
     @property
     def service_name(self) -> str:
@@ -170,7 +176,7 @@ class AppCli:
     # Input
 
     def split(self, line: str) -> list[str]:
-        """Split a line entered in manual mode into tokens.
+        """Split a line entered in manual mode into tokens. By default, quotes enclose a token that has spaces.
 
         Args:
             line: The input, without its newline.
@@ -181,7 +187,10 @@ class AppCli:
         Raises:
             InputError: The line is malformed, for example by an unclosed quote.
         """
-        return line.split()
+        try:
+            return split_words(line)
+        except ValueError as error:
+            raise InputError(str(error)) from None
 
     # Results
 
@@ -222,16 +231,14 @@ class AppCli:
 
         Returns:
             One line, or several for a listing, with no trailing newline. The default shows a method's return value as
-            JSON, or the class and fields of a `Message`, such as "total: value=42".
+            an argument would give it, or the class and fields of a `Message`, such as "total: value=42".
         """
         if isinstance(result, Declined):
             return f"rejected: {escape_control_chars(result.text)}"
         if isinstance(result, ReturnValue):
-            text = msgspec.json.format(msgspec.json.encode(_to_display(result.value)), indent=0).decode()
-            return escape_control_chars(text)
-        fields = _to_display(result, has_kind=False)
-        values = [f"{name}={msgspec.json.encode(value).decode()}" for name, value in fields.items()]
-        return f"{get_kind(type(result))}: {' '.join(values)}".removesuffix(": ")
+            text = _format_return_value(result)
+            return text if text == escape_control_chars(text) else value_format.format_json(result.value)
+        return value_format.format_fields(result)
 
     def format_note(self, op: Any, result: Any) -> str:
         """Format a supplementary message for stderr, such as how to fetch the next page.
@@ -253,8 +260,11 @@ class AppCli:
             result: The result that the application returned.
 
         Returns:
-            The exact bytes to write, or None to use `format_result` (the default).
+            The exact bytes to write, or None to use `format_result`. Unless that method is overridden, the default
+            writes a returned string without escaping its control characters.
         """
+        if isinstance(result, ReturnValue) and type(self).format_result is AppCli.format_result:
+            return f"{_format_return_value(result)}\n".encode()
         return None
 
     @cached_property
@@ -282,6 +292,23 @@ class AppCli:
             A JSON-serializable dictionary.
         """
         return self._model.result_to_json(result)
+
+    def to_output_json(self, message: Any, *, is_result: bool) -> dict[str, object]:
+        """Convert an operation or a result to the JSON object that `--json` prints.
+
+        Args:
+            message: The operation or the result.
+            is_result: Which of the two it is.
+
+        Returns:
+            What `op_to_json` or `result_to_json` returns, if the application defines that method or its own commands.
+            Otherwise, the same object with each value in a form that the derived commands accept as an argument.
+        """
+        name = "result_to_json" if is_result else "op_to_json"
+        owners = ((self, AppCli), (self._model, CheckerModel))
+        if self._has_derived_commands and all(getattr(type(own), name) is getattr(base, name) for own, base in owners):
+            return value_format.to_output_json(message)
+        return self.result_to_json(message) if is_result else self.op_to_json(message)
 
     # Options and benchmark
 
@@ -391,27 +418,8 @@ def load_app_cli(app: App) -> AppCli:
     if not app_cli.commands:
         operations = get_client_operations(app.state_machine())
         app_cli.commands = [_derive_command(name, op_types[-1]) for name, op_types in operations.items()]
+        app_cli._has_derived_commands = True
     return app_cli
-
-
-def _to_display(value: Any, *, has_kind: bool = True) -> Any:
-    """Convert a value for JSON that people read: fields have their own names, and bytes are hexadecimal."""
-    if isinstance(value, msgspec.Struct):
-        is_tagged = has_kind and value.__struct_config__.tag is not None
-        value = ({"kind": get_kind(type(value))} if is_tagged else {}) | msgspec.structs.asdict(value)
-    elif dataclasses.is_dataclass(value):
-        value = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
-    elif hasattr(value, "_asdict"):
-        value = value._asdict()
-    if isinstance(value, dict):
-        keys = (_to_display(key) for key in value)
-        names = (key if isinstance(key, str) else msgspec.json.encode(key).decode() for key in keys)
-        return dict(zip(names, map(_to_display, value.values()), strict=True))
-    if isinstance(value, list | tuple):
-        return list(map(_to_display, value))
-    if isinstance(value, float) and not math.isfinite(value):
-        return str(value)
-    return value.hex() if isinstance(value, bytes) else msgspec.to_builtins(value)
 
 
 def _derive_command(name: str, op_class: type[msgspec.Struct]) -> CliCommand:
@@ -426,20 +434,8 @@ def _derive_command(name: str, op_class: type[msgspec.Struct]) -> CliCommand:
 
 
 def _parse_field(field_type: Any, text: str) -> Any:
-    """Parse an argument as UTF-8 bytes, as a scalar or as JSON, whichever `field_type` accepts first."""
-    parsers: tuple[Callable[[], Any], ...] = (
-        lambda: msgspec.convert(text.encode(), field_type),
-        lambda: msgspec.convert(text, field_type, strict=False),
-        lambda: decode_named(text.encode(), field_type, msgspec.inspect.type_info(field_type)),
-    )
-    errors = []
-    for parse in parsers:
-        try:
-            value = parse()
-            msgspec.msgpack.encode(value)  # Reject integers beyond 64 bits.
-        except (msgspec.DecodeError, OverflowError, UnicodeError) as error:
-            errors.append(error)
-        else:
-            return value
-    is_json = text.lstrip().startswith(("[", "{"))
-    raise ValueError(f"invalid value {text!r} ({errors[2 if is_json else 1]})")
+    return argument_parser.parse_argument(field_type, text)
+
+
+def _format_return_value(result: ReturnValue) -> str:
+    return value_format.format_word(result.value, msgspec.structs.fields(result)[0].type)

@@ -21,10 +21,15 @@ Json = dict[str, object]
 
 _get_hints: Callable[[type], dict[str, Any]] = cache(get_type_hints)
 
+_Encoder = Callable[[Any], object]
 
-def to_json(value: msgspec.Struct, exclude: Container[str] = ()) -> Json:
-    """Convert a struct to a JSON object, omitting the fields in `exclude`."""
-    return {"kind": get_kind(type(value))} | _encode_fields(value, exclude)
+
+def to_json(value: msgspec.Struct, exclude: Container[str] = (), encode_other: _Encoder | None = None) -> Json:
+    """Convert a struct to a JSON object, omitting the fields in `exclude`.
+
+    If `encode_other` is given, it converts the values other than structs, sequences and infinities.
+    """
+    return {"kind": get_kind(type(value))} | _encode_fields(value, exclude, encode_other)
 
 
 def get_kind(struct: type) -> str:
@@ -61,16 +66,17 @@ class StructDecoder(Generic[Value]):
         return value
 
 
-def _encode_fields(value: msgspec.Struct, exclude: Container[str]) -> Json:
+def _encode_fields(value: msgspec.Struct, exclude: Container[str], encode_other: _Encoder | None) -> Json:
     hints = _get_hints(type(value))
     return {
-        _escape(name): _encode_value(getattr(value, name), hints[name], exclude)
+        escape_field(name): _encode_value(getattr(value, name), hints[name], exclude, encode_other)
         for name in value.__struct_fields__
         if name not in exclude
     }
 
 
-def _escape(field: str) -> str:
+def escape_field(field: str) -> str:
+    """Return the key of a field, which must differ from the key `kind` that names the class."""
     return f"{field}_" if field.rstrip("_") == "kind" else field
 
 
@@ -93,24 +99,26 @@ def _find_item_hints(hint: Any) -> Iterator[Any]:
     return cycle(items or [Any])
 
 
-def _encode_value(value: Any, hint: Any, exclude: Container[str]) -> object:
-    if isinstance(value, bytes) and hint is not Any:
+def _encode_value(value: Any, hint: Any, exclude: Container[str], encode_other: _Encoder | None) -> object:
+    if isinstance(value, bytes) and hint is not Any and encode_other is None:
         return value.hex()
     if isinstance(value, msgspec.Struct) and (structs := _list_structs(hint)):
-        return to_json(value, exclude) if len(structs) > 1 else _encode_fields(value, exclude)
+        return (to_json if len(structs) > 1 else _encode_fields)(value, exclude, encode_other)
     if type(value) is float and isinf(value) and hint is not Any:
         return {"float": str(value)}
     if type(value) in (tuple, list):
-        return [_encode_value(*pair, exclude) for pair in zip(value, _find_item_hints(hint), strict=False)]
-    return msgspec.to_builtins(value, str_keys=True)
+        return [
+            _encode_value(*pair, exclude, encode_other) for pair in zip(value, _find_item_hints(hint), strict=False)
+        ]
+    return msgspec.to_builtins(value, str_keys=True) if encode_other is None else encode_other(value)
 
 
 def _decode_struct(fields: Json, struct: type[Any]) -> Any:
     hints = _get_hints(struct)
     values = {}
     for field in msgspec.structs.fields(struct):
-        if _escape(field.name) in fields:
-            value = _decode_value(fields.pop(_escape(field.name)), hints[field.name])
+        if escape_field(field.name) in fields:
+            value = _decode_value(fields.pop(escape_field(field.name)), hints[field.name])
             values[field.name] = msgspec.convert(value, field.type, str_keys=True)
         elif field.required:
             raise msgspec.ValidationError(f"{get_kind(struct)} requires field {field.name!r}")

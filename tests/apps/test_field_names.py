@@ -8,9 +8,8 @@ import pytest
 from msgspec.inspect import type_info
 
 from paxos_twisted.api import Message, Record
-from paxos_twisted.apps.cli import AppCli
 from paxos_twisted.apps.field_names import add_field_names, decode_named
-from paxos_twisted.statemachine.applications.methods import ReturnValue
+from paxos_twisted.apps.value_format import format_json
 
 
 class Leg(Record):
@@ -64,5 +63,5 @@ def test_field_is_never_dropped(value: Any, message: str) -> None:
 
 
 def test_command_line_shows_field_names() -> None:
-    text = AppCli.format_result(None, None, ReturnValue({None: [Leg("fee")]}))  # type: ignore[arg-type]
+    text = format_json({None: [Leg("fee")]})
     assert text == '{"null": [{"kind": "fee", "cents": 0, "memo": ""}]}'

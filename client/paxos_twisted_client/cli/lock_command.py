@@ -8,6 +8,7 @@ import click
 
 from paxos_twisted.apps.etcd.limits import LEASE_TTL_MAX_S, LEASE_TTL_MIN_S
 from paxos_twisted.common.lazy_module import LazyModule
+from paxos_twisted_client.cli.arguments import DataCommand
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
 
 if TYPE_CHECKING:
@@ -29,9 +30,9 @@ The exit code is that of COMMAND, or one of these:
 """
 
 
-@click.command("lock", epilog=_EXIT_CODES_HELP)
+@click.command("lock", cls=DataCommand, child_index=1, epilog=_EXIT_CODES_HELP)
 @click.argument("name")
-@click.argument("command", nargs=-1, required=True, metavar="-- COMMAND [ARG]...")
+@click.argument("command", nargs=-1, required=True, metavar="[--] COMMAND [ARG]...")
 @click.option(
     "--ttl",
     type=click.IntRange(LEASE_TTL_MIN_S, LEASE_TTL_MAX_S),
@@ -69,6 +70,8 @@ def lock_command(
     **params: Any,
 ) -> None:
     """Run a command while holding a lock.
+
+    The options of `lock` precede COMMAND. Every word after COMMAND is passed to it.
 
     COMMAND gets the fencing token in PAXOS_LOCK_TOKEN. If the lock is lost, COMMAND and its children get SIGTERM, and
     then SIGKILL before the lease can expire. Children that remain when COMMAND exits are killed too.

@@ -5,8 +5,10 @@ for an example. A program can supply its own manual mode, and can add commands. 
 line; the modules that run the commands are imported on first use.
 """
 
+import select
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -14,7 +16,9 @@ from click.core import ParameterSource
 
 from paxos_twisted import __version__
 from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, InputError
+from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.apps.reserved import ISOLATING_APPS
+from paxos_twisted.common import text_input
 from paxos_twisted.common.click_support import HintingGroup, add_completion_command, add_help_command
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.limits import NATIVE_COMMAND_BYTES_MAX
@@ -326,7 +330,20 @@ def _add_command(group: click.Group, app_cli: AppCli, spec: CliCommand) -> None:
             param_names[argument.name] += "_argument"
             metavar = argument.name.upper() if is_required else f"[{argument.name.upper()}]"
         function = click.argument(param_names[argument.name], required=is_required, metavar=metavar)(function)
-    group.command(spec.name, cls=DataCommand)(function)
+    group.command(spec.name, cls=DataCommand, is_complete_write=partial(_is_complete_write, app_cli, spec))(function)
+
+
+def _is_complete_write(app_cli: AppCli, spec: CliCommand, words: Sequence[str]) -> bool:
+    arguments = (*spec.arguments, *spec.optional)
+    if not len(spec.arguments) <= len(words) <= len(arguments):
+        return False
+    try:
+        op = spec.make_op(
+            **{argument.name: argument.read(word) for argument, word in zip(arguments, words, strict=False)}
+        )
+    except ValueError:
+        return False
+    return not APPLICATIONS[app_cli.application].state_machine().is_read(op)
 
 
 def _parse_idempotency_key(text: str) -> str:
@@ -335,9 +352,9 @@ def _parse_idempotency_key(text: str) -> str:
 
 
 def _read_stdin(argument: CliArgument) -> str:
-    """Read an argument from stdin, decoding invalid UTF-8 with surrogate escapes as for `sys.argv`."""
+    """Read an argument from stdin, in which bytes that are not UTF-8 become surrogate escapes, as in `sys.argv`."""
     try:
-        data = None if sys.stdin.isatty() else sys.stdin.buffer.read(NATIVE_COMMAND_BYTES_MAX + 1)
+        data = None if sys.stdin.isatty() else _read_stdin_bytes(NATIVE_COMMAND_BYTES_MAX + 1)
     except OSError:  # Stdin is closed.
         data = None
     if data is None:
@@ -346,5 +363,22 @@ def _read_stdin(argument: CliArgument) -> str:
         raise click.UsageError(
             f"Missing argument '{argument.name.upper()}', and stdin is empty; pass '' for an empty value."
         )
-    text = data.decode("utf-8", "surrogateescape")
-    return text.removesuffix("\n") if argument.strip_newline else text
+    if len(data) > NATIVE_COMMAND_BYTES_MAX:
+        raise click.UsageError(f"{argument.prompt}: stdin exceeds the limit of {NATIVE_COMMAND_BYTES_MAX} bytes")
+    if not argument.strip_newline:
+        return data.decode("utf-8", "surrogateescape")
+    try:
+        return text_input.decode_text(data, "stdin").removesuffix("\n")
+    except text_input.InputError as error:
+        raise click.UsageError(str(error)) from None
+
+
+def _read_stdin_bytes(bytes_max: int) -> bytes:
+    """Read to the end. A single read would return only a part if the parent process made the pipe non-blocking."""
+    data = b""
+    while len(data) < bytes_max and (chunk := sys.stdin.buffer.read(bytes_max - len(data))) != b"":
+        if chunk is None:
+            select.select([sys.stdin], [], [])
+        else:
+            data += chunk
+    return data

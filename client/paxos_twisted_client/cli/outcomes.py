@@ -57,9 +57,9 @@ def format_outcome(app_cli: AppCli, request: Request) -> str:
 
 def outcome_to_json(app_cli: AppCli, request: Request, node: str) -> dict[str, Any]:
     """Convert a completed request to the object printed by `--output json`."""
-    fields: dict[str, Any] = {"outcome": request.outcome, "op": app_cli.op_to_json(request.op)}
+    fields: dict[str, Any] = {"outcome": request.outcome, "op": app_cli.to_output_json(request.op, is_result=False)}
     if request.outcome == OK:
-        fields["result"] = app_cli.result_to_json(request.result)
+        fields["result"] = app_cli.to_output_json(request.result, is_result=True)
         if app_cli.is_rejected(request.op, request.result):
             fields["text"] = app_cli.format_result(request.op, request.result)
     else:

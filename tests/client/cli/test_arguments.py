@@ -11,6 +11,7 @@ from click.testing import CliRunner
 
 from paxos_twisted_client.cli import kvclient
 from paxos_twisted_client.cli.arguments import parse_prompt_tokens, parse_slash_command
+from paxos_twisted_client.cli.lock_command import lock_command
 from tests.relaxed_timeouts import program_argv
 
 PROGRAMS = [
@@ -68,6 +69,19 @@ def test_values_may_start_with_a_dash(line: str, expected: dict[str, object]) ->
     name, *args = line.split()
     params = kvclient.cli.commands[name].make_context(name, args, make_context(kvclient.cli)).params
     assert {key: params[key] for key in expected} == expected
+
+
+@pytest.mark.parametrize(
+    ("line", "command"),
+    [
+        ("report --ttl 5 grep -v keep f", "grep -v keep f"),
+        ("--ttl=5 report -- job --ttl 7 --help", "job --ttl 7 --help"),
+        ("--ttl 5 -vc cluster.yml report git log -- f --", "git log -- f --"),
+    ],
+)
+def test_child_command_keeps_its_options(line: str, command: str) -> None:
+    params = lock_command.make_context("lock", line.split()).params
+    assert (params["name"], params["ttl"], params["command"]) == ("report", 5, tuple(command.split()))
 
 
 def test_prompt_values_may_start_with_a_dash() -> None:
