@@ -73,6 +73,9 @@ def run_bidders(app_cli: AuctionCli, settings: ClientSettings, count: int, inter
             for finding in summary["findings"]:
                 click.echo(click.style(finding, fg="red"), err=True)
         sys.stdout.flush()
+        if not summary["findings"] and not summary["success"]:
+            click.echo("inconclusive: the auction accepted no bid, so there is nothing to verify", err=True)
+            return EXIT_UNKNOWN
         return 3 if summary["findings"] else EXIT_OK
 
     run_reactor(run)

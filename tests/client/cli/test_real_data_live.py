@@ -165,3 +165,10 @@ def test_emptiness_is_checked_with_the_credentials_of_the_benchmark(tmp_path: Pa
         token.write_text(check_output(*paxosctl, "user", "token", "ann"))
         token.chmod(0o600)
         assert "'observe' permission" in run(cluster, f"--bench --identity {token}", code=2).stderr
+
+
+def test_bidders_without_an_accepted_bid_do_not_report_success(tmp_path: Path) -> None:
+    with start_cluster(tmp_path, "auction") as cluster:
+        run(cluster, "start vase open")
+        run(cluster, "close vase")
+        assert "nothing to verify" in run(cluster, "bidders --count 2 --auction vase", code=4).stderr
