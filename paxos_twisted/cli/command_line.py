@@ -123,6 +123,7 @@ class GlobalOptions:
 
     def __init__(self) -> None:
         self._values: dict[str, Any] = {}
+        self._configs: dict[Path, Config] = {}
         self._callers: dict[Path, CallerIdentity | None] = {}
 
     def update(self, config: Path | None, output: str | None, timeout: float | None) -> "GlobalOptions":
@@ -161,7 +162,10 @@ class GlobalOptions:
 
     def config(self) -> Config:
         """Load the cluster configuration, or exit if it is invalid."""
-        return load_or_exit(self.config_path())
+        path = self.config_path()
+        if path not in self._configs:  # A pipe can be read only once.
+            self._configs[path] = load_or_exit(path)
+        return self._configs[path]
 
     def caller(self, config: Config) -> CallerIdentity | None:
         """Return the user's identity. All clients share it, so a renewal cannot break one that is created later."""

@@ -41,9 +41,7 @@ def config_group() -> None:
 def check(options: GlobalOptions, file: Path, as_path: Path | None, effective: bool) -> None:
     """Validate a configuration file and report all errors."""
     try:
-        config = load(file) if as_path is None else parse(file.read_text(encoding="utf-8"), str(as_path))
-    except (OSError, UnicodeDecodeError) as error:
-        exit_with_problems(ConfigError([f"{file}: cannot be read: {error}"]))
+        config = load(file, as_path)
     except ConfigError as error:
         if options.is_json:
             print_json({"file": str(file), "ok": False, "problems": list(error.problems)})

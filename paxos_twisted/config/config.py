@@ -15,8 +15,8 @@ import msgspec
 from paxos_twisted.apps.registry import find_application
 from paxos_twisted.common.address import Address, parse_address, parse_tunnel
 from paxos_twisted.common.extras import describe_installation
-from paxos_twisted.common.limits import CONFIG_BYTES_MAX
 from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.text_input import InputError
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.render import make_config
 from paxos_twisted.config.schema import (
@@ -30,8 +30,8 @@ from paxos_twisted.config.schema import (
     section_keys,
     settings_field,
 )
+from paxos_twisted.config.source import ConfigSource, find_base_dir, parse_source, read_source
 from paxos_twisted.config.validation import resolve_path, validate
-from paxos_twisted.config.yaml_loader import YamlError, parse_yaml
 from paxos_twisted.consensus.epaxos.settings import Settings as EPaxosSettings
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.primary_backup.settings import Mode
@@ -159,6 +159,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     """A validated cluster configuration."""
 
     path: Path
+    text: str = ""
+    """The file as it was read. Use this instead of opening `path` again, which may be a pipe."""
     profile: str
     shared: ClusterSettings
     nodes: tuple[NodeConfig, ...]
@@ -183,7 +185,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def cert_dir(self) -> Path:
         """The certificate directory; see `paxos_twisted.security.identity`."""
-        return Path(os.path.abspath(self.path)).parent / CERT_DIR_NAME
+        return find_base_dir(self.path) / CERT_DIR_NAME
 
     @property
     def settings(self) -> Settings:
@@ -322,28 +324,21 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
             raise ConfigError([f"{prefix}: {missing} cannot be created in {ancestor}: permission denied"])
 
 
-def load(path: str | os.PathLike[str]) -> Config:
+def load(path: str | os.PathLike[str], as_path: Path | None = None) -> Config:
     """Read and validate a configuration file. Host-specific checks are in `Config.check_node`.
+
+    Args:
+        path: The file, which is opened once.
+        as_path: Where the file will be installed, for resolving relative paths.
 
     Raises:
         ConfigError: The file is unreadable or invalid. All errors are reported together.
     """
-    name = os.fspath(path)
     try:
-        with open(name, "rb") as file:
-            data = file.read(CONFIG_BYTES_MAX + 1)
-    except OSError as error:
-        raise ConfigError([f"{name}: cannot be read: {error.strerror or error}"]) from error
-    except ValueError as error:  # The path contains a NUL byte.
-        raise ConfigError([f"{name!r}: cannot be read: {error}"]) from error
-    if len(data) > CONFIG_BYTES_MAX:
-        raise ConfigError([f"{name}: file exceeds the limit of {CONFIG_BYTES_MAX} bytes"])
-    try:
-        text = data.decode()
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise ConfigError([f"{name}:{line}: not UTF-8 text"]) from error
-    return parse(text, name)
+        source = read_source(path)
+    except InputError as error:
+        raise ConfigError([str(error)]) from error
+    return _validate_source(source if as_path is None else source._replace(name=str(as_path)))
 
 
 def parse(text: str, name: str = "cluster.yml") -> Config:
@@ -353,37 +348,36 @@ def parse(text: str, name: str = "cluster.yml") -> Config:
         ConfigError: The configuration is invalid. All errors are reported together.
     """
     try:
-        value, lines = parse_yaml(text)
-    except YamlError as error:
-        raise ConfigError([f"{name}:{error.line}: {error.text}"]) from error
-    if value is None:
-        raise ConfigError([f"{name}: the file is empty; docs/configuration.md shows an example"])
-    if not (isinstance(value, dict) and value.keys() & set(ClusterFile.__struct_fields__)):
-        # The file could be a private key, so do not quote its contents.
-        raise ConfigError([f"{name}: not a cluster configuration; docs/configuration.md shows an example"])
-    report = ValidationReport(name, lines)
-    file: ClusterFile | None = convert_section(ClusterFile, value, (), report)
-    config = None if file is None else _build_config(file, Path(os.path.abspath(name)), name, report)
+        source = parse_source(text, name)
+    except InputError as error:
+        raise ConfigError([str(error)]) from error
+    return _validate_source(source)
+
+
+def _validate_source(source: ConfigSource) -> Config:
+    report = ValidationReport(source.name, source.lines)
+    file: ClusterFile | None = convert_section(ClusterFile, source.content, (), report)
+    config = None if file is None else _build_config(file, source, report)
     if report.errors or config is None:
         raise ConfigError(report.errors)
     return config
 
 
-def _build_config(file: ClusterFile, path: Path, name: str, report: ValidationReport) -> Config | None:
+def _build_config(file: ClusterFile, source: ConfigSource, report: ValidationReport) -> Config | None:
     """Run cross-field validation and build the configuration, or return None if there are errors."""
     settings = _build_engine_settings(file)
-    validate(file, settings, path.parent, report)
+    path = Path(source.name)
+    base_dir = find_base_dir(path)
+    validate(file, settings, base_dir, report)
     try:
         tunnel = parse_tunnel([forward for forward in file.tunnel or () if forward])  # Others are already reported.
     except ValueError as error:
         report.error(("tunnel",), str(error))
     if report.errors:
         return None
-    app = find_application(file.application, path.parent)
+    app = find_application(file.application, base_dir)
     assert app is not None
-    nodes = tuple(
-        sorted((_build_node_config(section, path.parent) for section in file.nodes), key=lambda node: node.id)
-    )
+    nodes = tuple(sorted((_build_node_config(section, base_dir) for section in file.nodes), key=lambda node: node.id))
     read_mode = file.read_mode or (ReadMode.LOG if file.engine == "epaxos" else PROFILES[file.profile].read_mode)
     shared = ClusterSettings(
         cluster=file.cluster,
@@ -397,7 +391,8 @@ def _build_config(file: ClusterFile, path: Path, name: str, report: ValidationRe
         reads_use_log=read_mode == ReadMode.LOG,
     )
     return Config(
-        path=Path(name),
+        path=path,
+        text=source.text,
         profile=file.profile,
         shared=shared,
         nodes=nodes,

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos_twisted.common.ownership import UntrustedPathError, check_not_planted, find_trusted_uids
+from paxos_twisted.common.text_input import InputError, expand_path
 
 CONFIG_FILENAME: Final = "cluster.yml"
 
@@ -58,7 +59,7 @@ def find_config(
     """
     path = explicit or environ.get("PAXOS_CONFIG")
     if path:
-        return Path(path)
+        return expand_path(path)
     discovered = discover_config(application, may_guess=may_guess)
     return discovered or (SYSTEM_CONFIG if os.path.isfile(SYSTEM_CONFIG) else None)
 
@@ -69,7 +70,8 @@ def discover_config(application: str = "", *, may_guess: bool = True) -> Path | 
     A cluster that runs `application` is preferred. See `find_config` for `may_guess`.
     """
     candidates = _find_candidates(CONFIG_FILENAME)
-    matching = [path for path in candidates if peek_application(path) == application] if application else candidates
+    # An invalid file stays a candidate. Otherwise, a typo in it would silently select another cluster.
+    matching = [path for path in candidates if not application or peek_application(path) in (application, "")]
     if not matching:
         return candidates[0] if candidates else None
     selected = matching[0]
@@ -82,8 +84,8 @@ def discover_config(application: str = "", *, may_guess: bool = True) -> Path | 
 
 def discover_cluster_dir(*, may_guess: bool = True) -> Path:
     """Return the directory of the `paxoscluster` cluster that clients use, or the default one. See `find_config`."""
-    if (config := os.environ.get("PAXOS_CONFIG")) and Path(config).with_name(PROCESSES_FILENAME).exists():
-        return Path(config).parent
+    if (config := os.environ.get("PAXOS_CONFIG")) and (expand_path(config).parent / PROCESSES_FILENAME).exists():
+        return expand_path(config).parent
     candidates = _find_candidates()
     if other := _find_alternative(candidates):
         _report_choice("--dir", candidates[0].parent, other.parent, may_guess=may_guess or not _is_running(other))
@@ -104,7 +106,7 @@ def _find_candidates(*files: str) -> list[Path]:
     configured_dir = os.environ.get("PAXOS_CLUSTER_DIR")
     for level in range(len(Path.cwd().parts)):
         ancestor = Path(*[".."] * level)
-        default = ancestor / (configured_dir or LOCAL_DIRECTORY) / CONFIG_FILENAME
+        default = ancestor / expand_path(configured_dir or LOCAL_DIRECTORY) / CONFIG_FILENAME
         siblings = [] if configured_dir else sorted(set(default.parent.parent.glob(f"*/{CONFIG_FILENAME}")) - {default})
         local_clusters = sorted(
             (path for path in (default, *siblings) if _is_trusted(path, level)), key=_is_running, reverse=True
@@ -153,8 +155,11 @@ def _is_trusted(path: Path, level: int) -> bool:
 
 
 def peek_application(path: Path) -> str:
-    """Extract the application name without parsing the YAML. Return "" if it is not found."""
-    match = re.search(
-        r"^application: *['\"]?([^'\"\n]+)", path.read_text(encoding="utf-8", errors="replace"), re.MULTILINE
-    )
-    return re.split(r"[./]", match[1].strip().removesuffix(".py").rstrip("/"))[-1] if match else ""
+    """Return the last part of the application's name or path, without importing it, or "" if the file is invalid."""
+    from paxos_twisted.config.source import read_source  # noqa: PLC0415 - keeps YAML out of --help
+
+    try:
+        application = read_source(path).content.get("application")
+    except InputError:
+        return ""
+    return re.split(r"[./]", application.removesuffix(".py").rstrip("/"))[-1] if isinstance(application, str) else ""

@@ -13,6 +13,7 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import NODES_MAX
 from paxos_twisted.common.parsing import Duration, format_duration
+from paxos_twisted.config.yaml_loader import parse_yaml
 from paxos_twisted.consensus.settings import Settings
 
 HTTP_PORT_OFFSET = 100
@@ -132,7 +133,7 @@ def _format_lab_auction(duration_ms: int, service_address: Address | None) -> li
 
 def convert_for_file(text: str, path: Path) -> str:
     """Return a configuration as JSON if the file's name promises that, as in the chat assignment. JSON is YAML too."""
-    return json.dumps(yaml.safe_load(text), indent=2) + "\n" if path.suffix == ".json" else text
+    return json.dumps(parse_yaml(text)[0], indent=2) + "\n" if path.suffix == ".json" else text
 
 
 def format_node(

@@ -24,7 +24,7 @@ from paxos_twisted.common.limits import (
 from paxos_twisted.common.parsing import Duration, did_you_mean, parse_duration
 from paxos_twisted.common.sanitize import quote_value
 from paxos_twisted.common.types import Label
-from paxos_twisted.config.yaml_loader import KeyPath, YamlValue
+from paxos_twisted.config.yaml_loader import KeyPath, YamlValue, format_key_path
 from paxos_twisted.consensus.epaxos.settings import Settings as EPaxosSettings
 from paxos_twisted.consensus.settings import ElectionMode, Settings
 
@@ -316,18 +316,6 @@ class ValidationReport:
         line = self.lines.get(ancestor, 1)
         key = format_key_path(key_path)
         return line, f"{self.name}:{line}: {key}: {text}" if key else f"{self.name}:{line}: {text}"
-
-
-def format_key_path(key_path: KeyPath) -> str:
-    """Format a key path for display, such as `nodes[1].address`."""
-    text = ""
-    for step in key_path:
-        if isinstance(step, int):
-            text += f"[{step}]"
-        else:
-            name = step if re.fullmatch(r"[A-Za-z0-9_-]{1,40}", step) else quote_value(step)
-            text += f".{name}" if text else name
-    return text
 
 
 def convert_section(value_type: type[Any], value: YamlValue, key_path: KeyPath, report: ValidationReport) -> Any:

@@ -7,6 +7,8 @@ from paxos_twisted.apps.registry import APPLICATIONS, find_application
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.limits import LIMITS, NODES_MAX
 from paxos_twisted.common.parsing import Duration, format_duration
+from paxos_twisted.common.sanitize import quote_value
+from paxos_twisted.common.text_input import expand_path
 from paxos_twisted.config.schema import (
     AuctionSection,
     ClusterFile,
@@ -65,8 +67,19 @@ def check_session_ttl(ttl_slots: int, alpha: int) -> None:
 
 
 def resolve_path(base_dir: Path, path: str) -> Path:
-    """Return `path` as an absolute path, resolving it against `base_dir` if it is relative."""
-    return Path(os.path.abspath(base_dir / path))
+    """Return `path` as an absolute path, with `~` expanded, resolving it against `base_dir` if it is relative."""
+    return Path(os.path.abspath(base_dir / expand_path(path)))
+
+
+def describe_tilde_problem(base_dir: Path, data_dir: str) -> str:
+    """Return why a data directory that starts with `~` is unclear, or "" if it is not."""
+    if expand_path(data_dir) != Path(data_dir) and os.path.lexists(base_dir / data_dir):
+        # With --init, a node whose data is here would start empty in the home directory, and forget its votes.
+        return (
+            f"{quote_value(data_dir)} means a home directory, but {base_dir / data_dir} exists; "
+            f"to keep using that, write {quote_value(f'./{data_dir}')}"
+        )
+    return ""
 
 
 def _check_durations(settings: Settings, report: ValidationReport) -> None:
@@ -201,6 +214,8 @@ def _check_uniqueness(nodes: dict[int, NodeSection], base_dir: Path, report: Val
             if address.normalized in endpoints:
                 report.error(("nodes", index, key), f'"{address}" is already used by {endpoints[address.normalized]}')
             endpoints.setdefault(address.normalized, f"nodes[{index}].{key}")
+        if problem := describe_tilde_problem(base_dir, node.data_dir):
+            report.error(("nodes", index, "data_dir"), problem)
         # Nodes on different hosts may use the same path.
         host_and_dir = (node.address.normalized[0], resolve_path(base_dir, node.data_dir))
         if host_and_dir in data_dirs:

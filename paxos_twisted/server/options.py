@@ -10,7 +10,7 @@ import os
 import socket
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, ClassVar, NoReturn
 
@@ -23,11 +23,13 @@ from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.clock import monotonic_reactor
 from paxos_twisted.common.parsing import parse_duration, parse_fraction
 from paxos_twisted.common.process import EXIT_USAGE, fill_closed_streams
+from paxos_twisted.common.text_input import expand_path
 from paxos_twisted.common.types import LOG_LEVELS, NodeId
 from paxos_twisted.config.config import Config, ConfigError, load
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, find_config
 from paxos_twisted.config.effective import render_effective
 from paxos_twisted.config.option_aliases import OptionAlias, expand_aliases
+from paxos_twisted.config.validation import describe_tilde_problem
 from paxos_twisted.observability import logs
 from paxos_twisted.server.command_line import FLAGS, LONG_DESCRIPTION, PARAMETERS, VERSION, format_help
 from paxos_twisted.server.daemon import log_output, pid_file
@@ -136,17 +138,18 @@ class Options(usage.Options):
                 f"{CONFIG_NOT_FOUND}\n"
                 "Pass --config FILE, set PAXOS_CONFIG, or create one: paxosctl config generate --out cluster.yml"
             )
-        self.node_id = self._parse_node_id(path)
+        read_config = cache(partial(load, path))  # A pipe can be read only once.
+        self.node_id = self._parse_node_id(read_config)
         listen = self._parse_address_option("listen")
         http = self._parse_address_option("http")
         etcd_listen = self._parse_address_option("etcd-listen")
         if self["log-level"] not in LOG_LEVELS:
             raise usage.UsageError(f'--log-level: "{self["log-level"]}" is not one of {", ".join(LOG_LEVELS)}')
         try:
-            self.config = load(path)
+            self.config = read_config()
             self.runtime_options = self._parse_runtime_options()
             if self.node_id is not None:
-                data_dir = Path(self["data-dir"]) if self["data-dir"] else None
+                data_dir = self._parse_data_dir()
                 self.config = self.config.with_node(
                     self.node_id, data_dir=data_dir, listen=listen, http=http, etcd_listen=etcd_listen
                 )
@@ -170,9 +173,9 @@ class Options(usage.Options):
         if twistd is not None:
             self._prepare_twistd(twistd)
 
-    def _parse_node_id(self, config_path: Path) -> NodeId | None:
+    def _parse_node_id(self, read_config: Callable[[], Config]) -> NodeId | None:
         if self["uid"] or self["port"]:
-            return self._resolve_uid_or_port(config_path)
+            return self._resolve_uid_or_port(read_config)
         text = self["node-id"] or self.environ.get("PAXOS_NODE_ID")
         if not text:
             if not self["check"]:
@@ -185,14 +188,14 @@ class Options(usage.Options):
             raise usage.UsageError(f'--node-id: "{text}" is not a number')
         return NodeId(int(text))
 
-    def _resolve_uid_or_port(self, config_path: Path) -> NodeId:
+    def _resolve_uid_or_port(self, read_config: Callable[[], Config]) -> NodeId:
         option, text = ("uid", self["uid"]) if self["uid"] else ("port", self["port"])
         if self["node-id"] or (self["uid"] and self["port"]):
             raise usage.UsageError("--node-id, --uid and --port are mutually exclusive")
         if not (text.isascii() and text.isdigit() and len(text) <= 9):
             raise usage.UsageError(f'--{option}: "{text}" is not a number')
         try:
-            nodes = load(config_path).nodes
+            nodes = read_config().nodes
         except ConfigError as error:
             _exit_with_errors(error.problems)
         if option == "uid":
@@ -204,6 +207,13 @@ class Options(usage.Options):
         if len(matches) != 1:
             raise usage.UsageError(f"--{option}: {text} does not match exactly one node; the nodes have {valid_values}")
         return matches[0]
+
+    def _parse_data_dir(self) -> Path | None:
+        if not self["data-dir"]:
+            return None
+        if problem := describe_tilde_problem(Path.cwd(), self["data-dir"]):
+            raise usage.UsageError(f"--data-dir: {problem}")
+        return expand_path(self["data-dir"])
 
     def _parse_runtime_options(self) -> RuntimeOptions:
         skip_slots: frozenset[int] = frozenset()
@@ -227,7 +237,7 @@ class Options(usage.Options):
             service_address=self._parse_address_option("service-address"),
             on_promote=self["on-promote"] or "",
             on_demote=self["on-demote"] or "",
-            applied_log=Path(self["applied-log"]).absolute() if self["applied-log"] else None,
+            applied_log=expand_path(self["applied-log"]).absolute() if self["applied-log"] else None,
             reply_delay_ms=delay_ms,
             loss=loss,
             trust_copy=bool(self["unsafe-trust-copy"]),

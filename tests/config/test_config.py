@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import ALPHA_MAX, CONFIG_BYTES_MAX, LIMITS
+from paxos_twisted.common.text_input import InputError
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, ConfigError, load, make_config, parse
 from paxos_twisted.config.effective import render_effective
@@ -20,7 +21,7 @@ from paxos_twisted.config.schema import ClusterFile, section_keys
 from paxos_twisted.config.validation import DURATION_MS_MIN
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.settings import TICK_MS, Settings
-from paxos_twisted_client.cluster_file import ClusterFileError, read_cluster_file
+from paxos_twisted_client.cluster_file import read_cluster_file
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -59,7 +60,7 @@ INVALID_CONFIGS = [
     (
         "a tab as indentation",
         "cluster: demo\nnodes:\n\t- 1\n",
-        r"cluster.yml:3: while scanning for the next token, found character '\t' that cannot start any token",
+        "cluster.yml:3: a tab is used for indentation; use spaces",
     ),
     (
         "the same key twice",
@@ -512,7 +513,7 @@ def test_errors_do_not_leak_secret_file_contents(prefix: str, tmp_path: Path) ->
     (tmp_path / "secret").write_text(f"{prefix}{secret}\n")
     with pytest.raises(ConfigError) as node_error:
         load(tmp_path / "secret")
-    with pytest.raises(ClusterFileError) as client_error:
+    with pytest.raises(InputError) as client_error:
         read_cluster_file(tmp_path / "secret")
     assert secret[:8] not in f"{node_error.value} {client_error.value}"
 

@@ -14,8 +14,10 @@ import click
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.click_support import FractionRange, output_options
+from paxos_twisted.common.text_input import InputError
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, AmbiguousClusterError, find_config
+from paxos_twisted.config.source import read_source
 from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.security.identity import (
     CERT_DIR_NAME,
@@ -25,7 +27,7 @@ from paxos_twisted.security.identity import (
     load_client_identity,
     make_token_identity,
 )
-from paxos_twisted_client.cluster_file import ClusterFileError, ClusterTarget, read_cluster_file
+from paxos_twisted_client.cluster_file import ClusterTarget, make_target
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.limits import ADDRESSES_MAX
 
@@ -93,11 +95,12 @@ def prompt_for_identity(certs: Path, user: str) -> Identity:
     Raises:
         IdentityError: The name is invalid, or the CA certificate cannot be loaded from `certs`.
     """
-    from paxos_twisted.security.password import derive_token  # noqa: PLC0415 - keeps startup fast
+    from paxos_twisted.security.password import derive_login_tokens  # noqa: PLC0415 - keeps startup fast
+    from paxos_twisted.security.password_prompt import prompt_password  # noqa: PLC0415
 
     check_user_name(user)
     cluster = make_token_identity(certs, user).credentials.principal.cluster
-    return make_token_identity(certs, derive_token(cluster, user, click.prompt("Password", hide_input=True, err=True)))
+    return make_token_identity(certs, *derive_login_tokens(cluster, user, prompt_password("Password")))
 
 
 def shared_options(function: Function) -> Function:
@@ -196,6 +199,7 @@ class ClientSettings:
         self._options: dict[str, Any] = {}
         self._application = ""
         self._find_config = cache(_find_config)  # Print its notices only once.
+        self._read_source = cache(read_source)  # A pipe can be read only once.
 
     def update(self, options: dict[str, Any]) -> None:
         """Merge one command's options, ignoring those that are unset."""
@@ -298,12 +302,12 @@ class ClientSettings:
                 "--endpoints requires --identity FILE, or --plaintext if the cluster does not use TLS"
             )
         try:
-            certs = Path(CERT_DIR_NAME) if config is None else read_cluster_file(config).certs
+            certs = Path(CERT_DIR_NAME) if config is None else make_target(self._read_source(config)).certs
             if certs is None:
                 return None
             user = self._options.get("user")
             identity = load_client_identity(certs, identity_path) if user is None else prompt_for_identity(certs, user)
-        except (ClusterFileError, IdentityError) as error:
+        except (InputError, IdentityError) as error:
             raise click.UsageError(str(error)) from error
         return identity
 
@@ -335,15 +339,15 @@ class ClientSettings:
         path = self._options.get("config")
         if path or os.environ.get("PAXOS_CONFIG") or not self._is_plaintext():
             path = self._find_config(path, self._application)
-        with suppress(ClusterFileError):  # If the file is needed, `identity` reports the error.
+        with suppress(InputError):  # If the file is needed, `identity` reports the error.
             if path is not None:
-                return read_cluster_file(path).cluster
+                return make_target(self._read_source(path)).cluster
         return DEFAULT_CLUSTER
 
     def _target_from_file(self, path: Path, application: str) -> ClusterTarget:
         try:
-            target = read_cluster_file(path, self.node)
-        except ClusterFileError as error:
+            target = make_target(self._read_source(path), self.node)
+        except InputError as error:
             raise click.UsageError(str(error)) from error
         if target.application != application:
             program = APPLICATIONS[target.application].program

@@ -8,11 +8,12 @@ import pytest
 from paxos_twisted.apps.bank.cli import BANK_CLI
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, BankOp
 from paxos_twisted.apps.cli import InputError
+from paxos_twisted.common import text_input
 from paxos_twisted.common.address import Address
 from paxos_twisted.config.render import make_config
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, parse_addresses
 from paxos_twisted_client.cli.command_parser import CommandBuilder
-from paxos_twisted_client.cluster_file import ClusterFileError, ClusterTarget, read_cluster_file
+from paxos_twisted_client.cluster_file import ClusterTarget, read_cluster_file
 
 
 def test_addresses_are_deduplicated_in_order() -> None:
@@ -50,14 +51,14 @@ def test_cluster_file(config_path: Path) -> None:
 @pytest.mark.parametrize(
     ("old", "new", "message"),
     [
-        pytest.param(CONFIG_TEXT, "", "expected a mapping", id="an empty file"),
+        pytest.param(CONFIG_TEXT, "", "the file is empty", id="an empty file"),
         pytest.param(CONFIG_TEXT, "a: b: c", r"cluster.yml:1: mapping values are not allowed here", id="not YAML"),
-        pytest.param("cluster: demo\n", "", "cluster: expected a name, found None", id="no name"),
+        pytest.param("cluster: demo\n", "", "not a complete cluster configuration; it lacks cluster", id="no name"),
         pytest.param("demo", "3", "cluster: expected a name, found 3", id="a name that is a number"),
         pytest.param(
-            "bank", "casino", "application: expected one of .*bank.*, found 'casino'", id="an unknown application"
+            "bank", "casino", 'application: expected one of .*bank.*, found "casino"', id="an unknown application"
         ),
-        pytest.param("nodes:", "knots:", "nodes: expected a list", id="no nodes"),
+        pytest.param("nodes:", "knots:", "it lacks nodes", id="no nodes"),
         pytest.param(
             "address: 127.0.0.1:7102", "port: 7102", r"nodes\[1\].address: expected host:port", id="no address"
         ),
@@ -67,13 +68,13 @@ def test_cluster_file(config_path: Path) -> None:
 )
 def test_invalid_cluster_file_is_rejected(config_path: Path, old: str, new: str, message: str) -> None:
     config_path.write_text(CONFIG_TEXT.replace(old, new))
-    with pytest.raises(ClusterFileError, match=message) as raised:
+    with pytest.raises(text_input.InputError, match=message) as raised:
         read_cluster_file(config_path)
     assert str(raised.value).startswith(str(config_path))
 
 
 def test_missing_cluster_file_is_rejected(tmp_path: Path) -> None:
-    with pytest.raises(ClusterFileError, match="No such file"):
+    with pytest.raises(text_input.InputError, match="No such file"):
         read_cluster_file(tmp_path / "none.yml")
 
 
