@@ -5,6 +5,7 @@ Each `*_problems` filter returns one message per problem, including how to fix i
 
 from __future__ import annotations
 
+import datetime
 import difflib
 import fnmatch
 import functools
@@ -83,6 +84,15 @@ TRUE_WORDS = ("true", "yes", "1")
 FALSE_WORDS = ("false", "no", "0")
 
 PORTS_AND_IDS = ("paxosnode_id", "cluster_port", "cluster_http_port", "cluster_etcd_port")
+
+QUANTITIES = {
+    "prometheus_retention": (r"0|(\d+(ms|[ywdhms]))+", "15d or 1y"),
+    "prometheus_retention_size": (r"0|(\d+(\.\d+)?([KMGTPE]i?)?B)+", "512MB or 8GB"),
+    "paxosnode_watchdog": (r"infinity|(\d++(\.\d++)? *+[a-z]*+ *+)+", "10s"),
+    "paxosnode_memory_max": (r"|infinity|\d+(\.\d+)? ?[KMGTPEB%]?", "4G, 50% or infinity"),
+}
+"""The syntax of each variable that has a unit, and an example. Prometheus would not start with another value, and
+systemd would ignore it."""
 
 FAST_YAML_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
@@ -212,6 +222,11 @@ def inventory_problems(hosts: Mapping[str, Mapping[str, Any]], groups: Mapping[s
     problems += _address_problems(hosts)
     problems += _merge_hosts({host: _variable_problems(host_info["variables"]) for host, host_info in hosts.items()})
     return problems
+
+
+def variable_names(hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
+    """Return which variables of our roles are set, given the result of `with_variables`."""
+    return sorted({name for host in hosts.values() for name in host["variables"] if name in _load_options()})
 
 
 def inventory_warnings(hostvars: Any, hosts: Iterable[str]) -> list[str]:
@@ -773,6 +788,12 @@ def _application_problem(variables: Mapping[str, Any]) -> str:
 
 def _value_problem(name: str, value: Any, option: Mapping[str, Any]) -> str:
     choices = option.get("choices")
+    if name in QUANTITIES:
+        pattern, example = QUANTITIES[name]
+        is_valid = not isinstance(value, bool) and re.fullmatch(pattern, str(value))
+        return "" if is_valid else f"{name} is {value!r}; it must be written like {example}"
+    if not choices and (problem := _conversion_problem(name, value, option)):
+        return problem
     if choices and value not in choices:
         return f"{name} is {value!r}; it must be {' or '.join(map(str, choices))}"
     if name == "cluster_base_port" and value not in ("auto", "standard"):
@@ -797,6 +818,23 @@ def _value_problem(name: str, value: Any, option: Mapping[str, Any]) -> str:
     if option["type"] == "dict" and not isinstance(value, Mapping):
         return f"{name} is {value!r}; it must be a mapping"
     return ""
+
+
+def _conversion_problem(name: str, value: Any, option: Mapping[str, Any]) -> str:
+    """Refuse a value that YAML has turned into another type. Converting it back would not restore what was written."""
+    expected = option.get("elements", option["type"])
+    for item in value if isinstance(value, list) and option["type"] == "list" else [value]:
+        if expected == "int" and isinstance(item, bool):
+            return f"{name} was read as {str(item).lower()}; it must be an integer"
+        if expected in ("str", "path") and isinstance(item, bool | int | float | datetime.date):
+            return f"{name} was read as the {_describe_type(item)} {item}; it must be text, so put it in quotes"
+    return ""
+
+
+def _describe_type(value: object) -> str:
+    if isinstance(value, bool):
+        return "truth value"
+    return "date" if isinstance(value, datetime.date) else "number"
 
 
 def _host_problems(facts: Facts) -> list[str]:
@@ -998,6 +1036,7 @@ class FilterModule:
             "with_variables": with_variables,
             "unconfigured_inventory_problem": unconfigured_inventory_problem,
             "inventory_problems": inventory_problems,
+            "variable_names": variable_names,
             "inventory_warnings": inventory_warnings,
             "machine_problems": machine_problems,
             "full_disk_hosts": full_disk_hosts,

@@ -10,7 +10,10 @@
       - {{ problem }}
       {% endfor %}
   vars:
-    cluster_problems: "{{ cluster_inventory_hosts | with_variables(hostvars) | inventory_problems(groups) }}"
+    cluster_checked_hosts: "{{ cluster_inventory_hosts | with_variables(hostvars) }}"
+    cluster_problems: >-
+      {{ ansible_inventory_sources | select('string') | inventory_text_problems(cluster_checked_hosts | variable_names)
+         + cluster_checked_hosts | inventory_problems(groups) }}
   when: cluster_inventory_checked is not defined and cluster_problems | length > 0
   run_once: true
 
