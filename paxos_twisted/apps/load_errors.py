@@ -37,7 +37,10 @@ def _locate(error: Exception) -> tuple[str, int] | None:
     """Return the innermost place in the traceback that belongs to the application, and not to a library it calls."""
     places = [(Path(frame.f_code.co_filename), line) for frame, line in traceback.walk_tb(error.__traceback__)]
     bodies = [frame.f_code.co_name == "<module>" for frame, _ in traceback.walk_tb(error.__traceback__)]
-    libraries = [Path(__file__).parents[1], *(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib"))]
+    libraries = [
+        str(Path(__file__).parents[1]),
+        *(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib")),
+    ]
     own = [place for place in places if place[0].is_absolute() and not any(map(place[0].is_relative_to, libraries))]
     # An installed application is among the libraries. Its module is the first one that the import has executed.
     candidates = own[-1:] or list(compress(places, bodies))

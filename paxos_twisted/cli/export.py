@@ -242,7 +242,11 @@ class _ExportReader:
         last_line = first_line.rstrip().replace("{", "}")
         row = io.StringIO()
         row.write(first_line)
-        for _, line in lines:
+        for line_number, line in lines:
+            # Another program's JSON document starts in the same way, and need not be read up to the limit.
+            field = re.match(r'\s*"([^"]{0,60})"', line) if line_number == number + 1 else None
+            if field and field[1] not in _RawRow.__struct_fields__:
+                raise InputError(self._file, line_number, f"a row of an export has no field {field[1]!r}")
             row.write(line)
             if row.tell() > ROW_CHARS_MAX:
                 raise InputError(self._file, number, f"row exceeds the limit of {ROW_CHARS_MAX} characters")

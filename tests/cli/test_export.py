@@ -280,8 +280,9 @@ def test_backup_is_exported_from_standard_input(tmp_path: Path, exported: list[b
         (b"\n" + b"x" * 2000, "a.jsonl:2: line exceeds the limit"),
         (b"{\n" + b" 1,\n" * 2000, "a.jsonl:1: row exceeds the limit"),
         ("{}\n".encode("utf-16"), "a.jsonl:1: not UTF-8 text"),
+        (b'{\n  "items": [\n' + b" 1,\n" * 2000, "a.jsonl:2: a row of an export has no field 'items'"),
     ],
-    ids=["long line", "long row", "UTF-16"],
+    ids=["long line", "long row", "UTF-16", "other JSON"],
 )
 def test_wrong_file_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, content: bytes, message: str) -> None:
     monkeypatch.setattr("paxos_twisted.cli.export.ROW_CHARS_MAX", 1000, raising=False)
