@@ -8,7 +8,7 @@ from rich import box
 from rich.table import Column, Table
 
 from paxos_twisted.cli.command_line import EXIT_CODES_HELP, GlobalOptions, fail, pass_options, print_json
-from paxos_twisted.common.console import make_console
+from paxos_twisted.cli.tables import print_table
 from paxos_twisted.common.time_format import format_time
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config
@@ -120,4 +120,4 @@ def _print_certificates(options: GlobalOptions) -> None:
             format_time(certificate.expires_at.timestamp() * 1000),
             "" if remaining.days >= 30 else "soon",
         )
-    make_console().print(table)
+    print_table(table)

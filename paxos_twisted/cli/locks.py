@@ -7,7 +7,7 @@ from rich.table import Table
 
 from paxos_twisted.admin.admin_client import AdminClient, Contender, ContenderPage
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options, post_to_any_node, print_json
-from paxos_twisted.common.console import make_console
+from paxos_twisted.cli.tables import print_table
 from paxos_twisted.common.sanitize import escape_control_chars
 
 
@@ -29,7 +29,7 @@ def locks(options: GlobalOptions, prefix: str) -> None:
     if options.is_json:
         print_json([{"name": name, "holder": queue[0], "waiters": queue[1:]} for name, queue in queues.items()])
     elif queues:
-        make_console().print(_render_queues(queues))
+        print_table(_render_queues(queues))
     else:
         click.echo("no locks are held", err=True)
 

@@ -18,7 +18,7 @@ from paxos_twisted.cli.command_line import (
     print_json,
     select_nodes,
 )
-from paxos_twisted.common.console import make_console
+from paxos_twisted.cli.tables import print_table
 from paxos_twisted.common.types import NodeId
 
 SLOTS_MAX: Final = 100_000
@@ -55,7 +55,7 @@ def log(options: GlobalOptions, node: str, first: int | None, count: int) -> Non
         print_json({"nodes": {str(node_id): page for node_id, page in sorted({**pages, **errors}.items())}})
     else:
         for merged in logs:
-            make_console().print(_render_log(merged))
+            print_table(_render_log(merged))
         if not logs and len(errors) < len(selected):
             click.echo(f"no slots from {first} onward are retained", err=True)
         for node_id, error in sorted(errors.items()):

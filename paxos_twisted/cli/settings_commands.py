@@ -15,7 +15,7 @@ from paxos_twisted.cli.command_line import (
     post_to_any_node,
     print_json,
 )
-from paxos_twisted.common.console import make_console
+from paxos_twisted.cli.tables import print_table
 from paxos_twisted.common.limits import SESSION_TTL_SLOTS_MAX, STATE_QUOTA_MIB_MAX
 
 
@@ -46,7 +46,7 @@ def show_settings(options: GlobalOptions) -> None:
         table = Table(*rows[0], box=box.SIMPLE_HEAD, pad_edge=False)
         for row in rows:
             table.add_row(*map(str, row.values()))
-        make_console().print(table)
+        print_table(table)
     if errors:
         fail("; ".join(errors), EXIT_UNKNOWN)
 

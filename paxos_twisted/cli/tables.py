@@ -18,6 +18,7 @@ from paxos_twisted.admin.admin_client import (
     select_current,
 )
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS, CheckResult, Verdict, is_available, is_leaderless
+from paxos_twisted.common.console import make_console
 from paxos_twisted.common.types import NodeId, Role
 from paxos_twisted.consensus.engine import DiskState
 
@@ -47,6 +48,9 @@ COLUMNS: Final[Mapping[str, JustifyMethod]] = {
 
 OPTIONAL_COLUMNS: Final = ("sessions", "up", "round", "disk", "peers")
 """Columns to drop on a narrow terminal, in order."""
+
+PIPE_WIDTH: Final = 100_000
+"""The width of a table outside a terminal, which no row reaches."""
 
 UNBOUNDED_WIDTH: Final = 1000
 """A width large enough to measure any table without wrapping."""
@@ -134,6 +138,24 @@ def render_checks(checks: Sequence[CheckResult]) -> Table:
 def print_uncropped(console: Console, table: Table) -> None:
     """Print a table whose cells are useless unless whole, such as addresses and times, even on a narrow terminal."""
     console.print(Segments(console.render(table, console.options.update(width=UNBOUNDED_WIDTH))), crop=False)
+
+
+def print_table(table: Table, console: Console | None = None) -> None:
+    """Print a table without losing any text.
+
+    On a terminal, a long word continues on the next line instead of ending in an ellipsis. In a pipe or a file, a row
+    is one line however long it is, so that `grep` finds a whole key together with the rest of its row.
+    """
+    console = console or make_console()
+    for column in table.columns:
+        column.overflow = "fold"
+    if console.is_terminal:
+        console.print(table)
+        return
+    for line in console.render_lines(table, console.options.update(width=PIPE_WIDTH), pad=False):
+        text = Text.assemble(*((segment.text, segment.style or "") for segment in line))
+        text.rstrip()  # Otherwise, one long cell would pad every row to its width.
+        console.print(text, soft_wrap=True)
 
 
 def format_elapsed(seconds: float) -> str:

@@ -9,8 +9,8 @@ from rich.table import Table
 
 from paxos_twisted.admin.admin_client import AdminClient, NodeError, describe_errors, query_all
 from paxos_twisted.admin.cluster_events import measure_clock_offset
+from paxos_twisted.cli.tables import print_table
 from paxos_twisted.common.clock import to_wall_time_ns
-from paxos_twisted.common.console import make_console
 from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.observability.recording.message_metadata import format_recorded_message
@@ -166,4 +166,4 @@ def print_trace(request_trace: RequestTrace) -> None:
     table.add_column(justify="right", style="dim")
     for step in request_trace.steps:
         table.add_row(f"{(step.time_us - start_us) / 1000:.1f} ms", step.route, step.text)
-    make_console().print(table)
+    print_table(table)

@@ -290,6 +290,9 @@ class TracePrinter:
         if line.clients and line.kind in (DECIDED, "PreAccept"):
             text.append(f"  client {' '.join(line.clients[:3])}", "not bold dim")
         prefix = Text.assemble((timestamp, "dim"), "  ", (route.ljust(ROUTE_WIDTH), f"bold {style}"), "  ")
+        if self._is_live and not self._console.is_terminal:  # `watch | grep KEY` needs each event on one line.
+            self._console.print(prefix + text, soft_wrap=True)
+            return
         for wrapped_line in text.wrap(self._console, max(self._console.width - len(prefix), TEXT_WIDTH_MIN)):
             wrapped_line.rstrip()
             self._console.print(prefix + wrapped_line, soft_wrap=True)

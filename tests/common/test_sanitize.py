@@ -1,8 +1,8 @@
 """Tests that every output path escapes untrusted text."""
 
+import ast
 import io
 import json
-import re
 import types
 import typing
 import unicodedata
@@ -96,11 +96,62 @@ def test_terminal_output_preserves_only_csi_sequences() -> None:
     assert written.getvalue() == b"\\u001b]0;owned\\u0007\x1b[2J\n"
 
 
-def test_rich_markup_is_disabled_everywhere() -> None:
-    """With markup enabled, Rich would drop the bracketed host in [fd00::2]:7101."""
-    for path in [*ROOT.glob("paxos_twisted/**/*.py"), *ROOT.glob("client/**/*.py"), *ROOT.glob("lab/**/*.py")]:
-        for match in re.finditer(r"\b(Console|TextColumn)\((\s*.*)", path.read_text()):
-            assert "markup=False" in match[2], f"{path.relative_to(ROOT)}: {match[0]}"
+def find_markup_hazards(source: str) -> list[str]:
+    """Return the code in `source` that lets Rich interpret a string, as it would the host in [fd00::2]:7101."""
+    tree = ast.parse(source)
+    original_names = {node.asname: node.name for node in ast.walk(tree) if isinstance(node, ast.alias)}
+    hazards = []
+    for node in ast.walk(tree):
+        if isinstance(node, ast.ImportFrom) and node.module == "rich":
+            hazards += [alias.name for alias in node.names if alias.name in ("print", "get_console")]
+        if not isinstance(node, ast.Call):
+            continue
+        name = getattr(node.func, "attr", None) or getattr(node.func, "id", "")
+        name = original_names.get(name, name)
+        options = {keyword.arg: ast.unparse(keyword.value) for keyword in node.keywords}
+        # These ignore the console's settings, unless they get a Text.
+        labels = [options.get("title"), options.get("subtitle")] if name == "Panel" else []
+        if name in ("Status", "status") and "spinner" in options:
+            labels = [ast.unparse(node.args[0])]
+        if (
+            name in ("Console", "get_console", "from_markup")
+            or "True" in (options.get("markup"), options.get("emoji"))
+            or (name == "TextColumn" and options.get("markup") != "False")
+            or (name == "Live" and "console" not in options)
+            or any(label and not label.startswith("Text") for label in labels)
+        ):
+            hazards.append(ast.unparse(node))
+    return hazards
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "Console(markup=False)",
+        "rich.console.Console()",
+        "from rich.console import Console as Screen; Screen()",
+        "from rich import print",
+        "Text.from_markup(key)",
+        "console.print(key, emoji=True)",
+        "TextColumn('{task.description}')",
+        "Panel(body, title=key)",
+        "console.status(key, spinner='dots')",
+        "Live()",
+    ],
+)
+def test_markup_hazard_is_found(source: str) -> None:
+    assert find_markup_hazards(source)
+
+
+def test_consoles_are_created_in_one_place_and_never_interpret_text() -> None:
+    directories = "paxos_twisted", "client", "lab", "benchmarks", "docs", "docker", "examples", "grafana", "prometheus"
+    sources = {path: path.read_text() for directory in directories for path in (ROOT / directory).rglob("*.py")}
+    files = {
+        path.relative_to(ROOT).as_posix()
+        for path, source in sources.items()
+        if ("rich" in source or "make_console" in source) and find_markup_hazards(source)
+    }
+    assert files == {"paxos_twisted/common/console.py"}
 
 
 # Clients: every combination of operation and result

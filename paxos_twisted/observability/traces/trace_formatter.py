@@ -123,8 +123,10 @@ def describe_commands(application: ApplicationMetadata, commands: Sequence[AnyCo
     return f'"{describe_command(application, commands[0])}"{suffix}'
 
 
-def describe_command(application: ApplicationMetadata, command: AnyCommand) -> str:
-    """Describe one command in a few words."""
+def describe_command(
+    application: ApplicationMetadata, command: AnyCommand, value_length_max: int = VALUE_LENGTH_MAX
+) -> str:
+    """Describe one command in a few words. A longer field than `value_length_max` ends in an ellipsis."""
     if command is None:
         return "no-op"
     if command.op is None:
@@ -133,7 +135,7 @@ def describe_command(application: ApplicationMetadata, command: AnyCommand) -> s
         return description
     tokens = [application.op_name(command.op), *_format_fields(command.op)]
     return " ".join(
-        token if len(token) <= VALUE_LENGTH_MAX else f"{token[: VALUE_LENGTH_MAX - 1]}…" for token in tokens
+        token if len(token) <= value_length_max else f"{token[: value_length_max - 1]}…" for token in tokens
     )
 
 

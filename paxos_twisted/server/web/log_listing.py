@@ -16,6 +16,9 @@ PAGE_ENTRIES_MAX: Final = 1000
 PAGE_BYTES_MAX: Final = 1 << 20
 """Size of the decoded runs at which a page ends, so that a request does not stall the reactor."""
 
+FIELD_CHARACTERS_MAX: Final = 256
+"""Length at which a field is cut. Keys often differ only at their end, so this is much more than a trace shows."""
+
 
 def list_log(driver: Driver, first: Slot, stop: Slot) -> LogPage:
     """Return one page of the applied slots from `first` to before `stop`, skipping those that are compacted."""
@@ -53,4 +56,5 @@ def _make_entry(application: ApplicationMetadata, slot: Slot, command: AnyComman
         return LogEntry(slot, describe_command(application, command), checksum)
     if command.client == NO_CLIENT:
         return LogEntry(slot, f"internal: {type(command).__name__}", checksum)
-    return LogEntry(slot, describe_command(application, command), checksum, f"{command.client:016x}", command.seq)
+    description = describe_command(application, command, FIELD_CHARACTERS_MAX)
+    return LogEntry(slot, description, checksum, f"{command.client:016x}", command.seq)
