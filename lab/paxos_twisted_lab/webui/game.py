@@ -29,6 +29,7 @@ from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions, Trace
 from paxos_twisted_lab.simulator.world.clients import SimClient
 from paxos_twisted_lab.simulator.world.cluster import SimCluster
 from paxos_twisted_lab.simulator.world.network import Link
+from paxos_twisted_lab.webui.field_errors import FieldError, suggest
 from paxos_twisted_lab.webui.manual_election import ManualElection
 
 EVENTS_MAX: Final = 30_000
@@ -63,6 +64,15 @@ PROCESS_ACTIONS: Final[Mapping[str, Callable[[SimCluster, NodeId], object]]] = {
 }
 """The cluster method for each action on a node's process."""
 
+NODE_VERBS: Final = ("request", "prepare", "partition", "heal", "wipe", *PROCESS_ACTIONS)
+"""The actions that name a node."""
+
+NODE_ROLES: Final = ("leader", "first", "follower", "running", "paused", "down", "any")
+"""The words with which an action can name a node instead of its ID."""
+
+REQUEST_GROUPS: Final = ("all", "independent", "interfering")
+"""The words with which a request can name several nodes."""
+
 
 class GameConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The initial cluster of a game or lesson."""
@@ -84,16 +94,48 @@ class GameConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def __post_init__(self) -> None:
         if self.engine not in ADAPTERS:
-            raise ValueError(f"unknown engine {self.engine!r}; choose from {', '.join(ADAPTERS)}")
-        if unknown := self.settings.keys() - set(ADAPTERS[self.engine].settings.__struct_fields__):
-            raise ValueError(f"{self.engine} has no setting {min(unknown)!r}")
+            raise FieldError(f"unknown engine {self.engine!r}; {suggest(self.engine, ADAPTERS)}", "engine")
+        types = {field.name: field.type for field in msgspec.structs.fields(ADAPTERS[self.engine].settings)}
+        for name, value in self.settings.items():
+            if name not in types:
+                raise FieldError(f"{self.engine} has no setting {name!r}; {suggest(name, types)}", "settings", name)
+            try:
+                msgspec.convert(value, types[name])
+            except msgspec.ValidationError as error:
+                raise FieldError(f"{name}: {error}", "settings", name) from None
         if self.manual_delivery and self.engine != MultiPaxosAdapter.name:
-            raise ValueError(f"manual_delivery requires the {MultiPaxosAdapter.name} engine")
+            raise FieldError(f"manual_delivery requires the {MultiPaxosAdapter.name} engine", "manual_delivery")
         if self.manual_elections and not self.manual_delivery:
-            raise ValueError("manual_elections requires manual_delivery")
-        for a, b in self.broken_links:
+            raise FieldError("manual_elections requires manual_delivery", "manual_elections")
+        for index, (a, b) in enumerate(self.broken_links):
             if a == b or not (1 <= a <= self.nodes and 1 <= b <= self.nodes):
-                raise ValueError(f"broken_links: there is no link between nodes {a} and {b}")
+                raise FieldError(f"broken_links: there is no link between nodes {a} and {b}", "broken_links", index)
+
+    def check_action(self, action: str) -> None:
+        """Raise `ValueError` unless `Game.perform` could accept `action` in some state of this cluster."""
+        verb, _, target = action.partition(" ")
+        nodes = [*NODE_ROLES, *map(str, range(1, self.nodes + 1))]
+        _require_choice("action", verb, [*NODE_VERBS, "deliver", "drop", "wait", "admit"])
+        if verb == "prepare" and not self.manual_elections:
+            raise ValueError("prepare requires manual_elections")
+        if verb in NODE_VERBS:
+            _require_choice("node", target, [*nodes, *REQUEST_GROUPS] if verb == "request" else nodes)
+        elif verb in ("deliver", "drop"):
+            if not self.manual_delivery:
+                raise ValueError(f"{verb} requires manual_delivery")
+            name, _, route = target.partition(" ")
+            if not name.isdecimal():
+                _require_choice("message", name, ["any", *(kind.__name__ for kind in HELD_MESSAGE_TYPES)])
+            for node in route.partition(">")[::2] if route else ():
+                _require_choice("node", node, nodes)
+        elif target:
+            raise ValueError(f"{verb} takes no argument")
+
+
+def _require_choice(what: str, word: str, choices: list[str]) -> None:
+    if word not in choices:
+        problem = f"unknown {what} {word!r}" if word else f"missing {what}"
+        raise ValueError(f"{problem}; {suggest(word, choices)}")
 
 
 class HeldMessage(NamedTuple):

@@ -6,11 +6,13 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
-import yaml
 
+from paxos_twisted.common.text_input import InputError
 from paxos_twisted.observability.recording.page import ProcessState, Recording
+from paxos_twisted.observability.traces.trace_templates import MESSAGE_TEMPLATES, ROUTINE_MESSAGES
 from paxos_twisted.observability.traces.trace_types import Transition
 from paxos_twisted_lab.simulator.mutants import MUTANTS
+from paxos_twisted_lab.webui.field_errors import FieldError, read_struct, suggest
 from paxos_twisted_lab.webui.game import Game, GameConfig
 
 LESSONS_DIR: Final = Path(__file__).with_name("lessons")
@@ -18,11 +20,16 @@ LESSONS_DIR: Final = Path(__file__).with_name("lessons")
 GAMES_DIR: Final = Path(__file__).with_name("games")
 """The directory of games: lessons whose goal is to violate an invariant, usually with one rule disabled."""
 
+LESSON_BYTES_MAX: Final = 256 * 1024
+
 CLUSTER_ACTIONS: Final = ("request all", "request independent", "request interfering", "wait", "admit")
 """The actions that do not apply to a particular node."""
 
 ACTIONS: Final = ("request", "prepare", "kill", "pause", "partition", "wipe", *CLUSTER_ACTIONS)
-"""The actions that a lesson can enable. Restart, resume and heal are always available."""
+"""The actions that a lesson can enable."""
+
+RECOVERY_ACTIONS: Final = ("restart", "resume", "heal")
+"""The actions that are always available."""
 
 
 class TaskGoal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -46,7 +53,10 @@ class TaskGoal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def __post_init__(self) -> None:
         events = (*Transition, "violation")
         if self.event and self.event not in events:
-            raise ValueError(f"unknown event {self.event!r}; choose from {', '.join(events)}")
+            raise FieldError(f"unknown event {self.event!r}; {suggest(self.event, events)}", "event")
+        kinds = sorted({kind.__name__ for kind in (*MESSAGE_TEMPLATES, *ROUTINE_MESSAGES)})
+        if self.delivered and self.delivered not in kinds:
+            raise FieldError(f"unknown message {self.delivered!r}; {suggest(self.delivered, kinds)}", "delivered")
 
     @property
     def is_guided(self) -> bool:
@@ -87,26 +97,45 @@ class Lesson(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The name of the rule to disable, as listed by `paxossim mutants`, or ""."""
 
     def __post_init__(self) -> None:
-        if unknown := set(self.actions) - set(ACTIONS):
-            raise ValueError(f"unknown action {min(unknown)!r}; choose from {', '.join(ACTIONS)}")
+        for index, action in enumerate(self.actions):
+            if action not in ACTIONS:
+                raise FieldError(f"unknown action {action!r}; {suggest(action, ACTIONS)}", "actions", index)
         if self.rule and (self.rule not in MUTANTS or MUTANTS[self.rule].engine != self.cluster.engine):
-            raise ValueError(f"{self.cluster.engine} has no rule {self.rule!r}")
+            raise FieldError(f"{self.cluster.engine} has no rule {self.rule!r}", "rule")
+        for number, task in enumerate(self.tasks):
+            for keys, actions in (("goal", "actions"), task.goal.actions), (("solution",), task.solution):
+                for index, action in enumerate(actions):
+                    try:
+                        self.cluster.check_action(action)
+                    except ValueError as error:
+                        raise FieldError(f"{action!r}: {error}", "tasks", number, *keys, index) from None
+            for index, action in enumerate(task.goal.actions):
+                button = action if action in CLUSTER_ACTIONS else action.partition(" ")[0]
+                if button not in (*self.actions, *RECOVERY_ACTIONS, "deliver", "drop"):
+                    text = f"the student cannot do {action!r}; add {button!r} to the lesson's actions"
+                    raise FieldError(text, "tasks", number, "goal", "actions", index)
 
 
 def load_lessons(directories: Iterable[Path]) -> dict[str, Lesson]:
     """Load the lessons in `directories`, keyed by file stem and sorted within each directory.
 
+    A lesson replaces the built-in one of the same name.
+
     Raises:
-        ValueError: A file is unreadable or invalid. The message names the file and the problem.
+        InputError: A file is unreadable or invalid, two files have the same stem, or a directory has no lesson.
     """
-    lessons = {}
+    files: dict[str, Path] = {}
     for directory in directories:
-        for file in sorted(directory.glob("*.yaml")):
-            try:
-                lessons[file.stem] = msgspec.convert(yaml.safe_load(file.read_text(encoding="utf-8")), Lesson)
-            except (OSError, ValueError, yaml.YAMLError) as error:
-                raise ValueError(f"{file}: {error}") from error
-    return lessons
+        # Editors and macOS leave hidden files, such as ._intro.yaml, next to the real ones.
+        found = sorted(file for file in directory.glob("[!.]*") if file.suffix.lower() in (".yaml", ".yml"))
+        if not found:
+            raise InputError(directory, None, "the directory has no readable .yaml or .yml file")
+        for file in found:
+            earlier = files.get(file.stem, file)
+            if earlier != file and earlier.parent != LESSONS_DIR:
+                raise InputError(file, None, f"has the same name as {earlier}; rename one of them")
+            files[file.stem] = file
+    return {name: read_struct(file, Lesson, LESSON_BYTES_MAX) for name, file in files.items()}
 
 
 def make_later_terms_pattern(lessons: Mapping[str, Lesson], name: str) -> str:
@@ -117,7 +146,7 @@ def make_later_terms_pattern(lessons: Mapping[str, Lesson], name: str) -> str:
     pattern is valid in both Python and JavaScript.
     """
     position = list(lessons).index(name) + 1
-    terms = [{term for key in lesson.terms for term in key.split(", ")} for lesson in lessons.values()]
+    terms = [{term.strip() for key in lesson.terms for term in key.split(",")} - {""} for lesson in lessons.values()]
     later_terms = set().union(*terms[position:]).difference(*terms[:position])
     # A capital makes a term a name: Learn is a message, but "learn" is an ordinary word.
     spellings = {spelling for term in later_terms for spelling in (term, term[0].upper() + term[1:])}

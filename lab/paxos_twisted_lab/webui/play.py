@@ -4,7 +4,13 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from paxos_twisted_lab.webui.lessons import CLUSTER_ACTIONS, Lesson, LessonAttempt, make_later_terms_pattern
+from paxos_twisted_lab.webui.lessons import (
+    CLUSTER_ACTIONS,
+    RECOVERY_ACTIONS,
+    Lesson,
+    LessonAttempt,
+    make_later_terms_pattern,
+)
 from paxos_twisted_lab.webui.server import Send, View, ViewSession
 
 GAMES_MAX: Final = 10
@@ -72,7 +78,7 @@ class LessonSession(ViewSession):
 
     def _send_state(self, attempt: LessonAttempt) -> None:
         game, lesson = attempt.game, attempt.lesson
-        actions = (*lesson.actions, "restart", "resume", "heal")
+        actions = (*lesson.actions, *RECOVERY_ACTIONS)
         recording = attempt.recording.pack()
         if lesson.cluster.manual_delivery:
             held = [

@@ -255,7 +255,7 @@ def test_random_play_causes_no_violation(seed: int) -> None:
 @pytest.mark.parametrize(
     ("line", "pattern"),
     [
-        ("tasks: [{instruction: Nothing, goal: {bogus: 1}}]", r"`bogus` - at `\$\.tasks"),
+        ("tasks: [{instruction: Nothing, goal: {bogus: 1}}]", "unknown key 'bogus'"),
         ("tasks: [{instruction: A, goal: {down: 1}, explanation: B}]", "a task needs a solution"),
         ("cluster: {engine: raft}", "unknown engine 'raft'; choose from multipaxos"),
         ("cluster: {settings: {beta: 1}}", "no setting 'beta'"),
@@ -264,7 +264,7 @@ def test_random_play_causes_no_violation(seed: int) -> None:
 )
 def test_invalid_lesson_error_names_file_and_field(line: str, pattern: str, tmp_path: Path) -> None:
     (tmp_path / "mine.yaml").write_text(f"title: Mine\ntext: []\nactions: []\n{line}\n")
-    with pytest.raises(ValueError, match=rf"mine\.yaml: .*{pattern}"):
+    with pytest.raises(ValueError, match=rf"mine\.yaml:4: .*{pattern}"):
         load_lessons([tmp_path])
 
 

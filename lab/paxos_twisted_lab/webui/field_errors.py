@@ -1,0 +1,68 @@
+"""Conversion of a YAML document to a struct, with errors that name the line of the wrong value."""
+
+import re
+from collections.abc import Collection
+from difflib import get_close_matches
+from pathlib import Path
+from typing import Final, TypeVar
+
+import msgspec
+
+from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.text_input import InputError
+from paxos_twisted.config.yaml_loader import Key, KeyPath, read_yaml
+
+T = TypeVar("T")
+
+_UNKNOWN_FIELD: Final = re.compile(r"Object contains unknown field `(.*)`", re.DOTALL)
+_PATH_STEP: Final = re.compile(r"\.(\w+)|\[(\d+)\]")
+
+
+class FieldError(ValueError):
+    """A struct's `__post_init__` rejects the value at `keys`, which are relative to that struct."""
+
+    def __init__(self, text: str, *keys: Key) -> None:
+        super().__init__(text)
+        self.keys = keys
+
+
+def suggest(word: str, choices: Collection[str]) -> str:
+    """Return the end of a message about an unknown word: the closest of the `choices`, or else all of them."""
+    closest = get_close_matches(word, choices, 1, 0.75)
+    return f"did you mean {closest[0]!r}?" if closest else f"choose from {', '.join(choices)}"
+
+
+def read_struct(path: Path, struct_type: type[T], bytes_max: int) -> T:
+    """Read a YAML file as a `struct_type`.
+
+    Raises:
+        InputError: The file is unreadable or invalid.
+    """
+    document, lines = read_yaml(path, bytes_max)
+    if document is None:
+        raise InputError(path, None, "the file is empty")
+    try:
+        return msgspec.convert(document, struct_type)
+    except msgspec.ValidationError as error:
+        keys, cause = _locate(error)
+        while keys not in lines:
+            keys = keys[:-1]
+        raise InputError(path, lines[keys], escape_control_chars(cause)) from error
+
+
+def _locate(error: msgspec.ValidationError) -> tuple[KeyPath, str]:
+    """Return the path of the wrong value and the cause. msgspec has the path only at the end of its message."""
+    cause, separator, location = str(error).rpartition(" - at `$")
+    if not separator:
+        cause, location = location, ""
+    keys: KeyPath = tuple(name or int(index) for name, index in _PATH_STEP.findall(location))
+    if isinstance(error.__cause__, FieldError):
+        return (*keys, *error.__cause__.keys), cause
+    if unknown := _UNKNOWN_FIELD.fullmatch(cause):
+        return (*keys, unknown[1]), f"unknown key {unknown[1][:60]!r}"
+    if cause.startswith("Expected `str`") and not cause.endswith("`null`"):
+        cause += "; put the text in quotes"  # YAML reads `Note: one` as a mapping, and `2024` as a number.
+    elif cause.startswith("Expected `bool`"):
+        cause += "; write true or false"
+    name = location.removeprefix(".").removesuffix("`")
+    return keys, f"{name}: {cause}" if name else cause
