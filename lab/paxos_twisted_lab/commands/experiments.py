@@ -3,7 +3,6 @@
 import contextlib
 import inspect
 import os
-import runpy
 import shutil
 import sys
 from collections.abc import Iterator
@@ -18,6 +17,7 @@ from paxos_twisted.apps.cli_option import application_option
 from paxos_twisted.common.console import make_console
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.output_file import OutputFile, OutputFileType
+from paxos_twisted.common.text_input import InputError
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_lab import faults
@@ -34,6 +34,7 @@ from paxos_twisted_lab.experiments.demo import demo as demo_script
 from paxos_twisted_lab.experiments.failover import FAILOVER_FAULTS
 from paxos_twisted_lab.experiments.failover import failover as failover_script
 from paxos_twisted_lab.report.console_svg import render_svg
+from paxos_twisted_lab.script import read_script
 
 if TYPE_CHECKING:
     from paxos_twisted_lab.experiments import epaxos_examples as examples
@@ -210,10 +211,24 @@ def experiment(file: Path, **options: Any) -> None:
     FILE must define a coroutine function with the same name as the file, such as `async def twice(experiment)` in
     twice.py. See docs/architecture.md for an example.
     """
-    script = runpy.run_path(str(file)).get(file.stem)
-    if not inspect.iscoroutinefunction(script):
-        raise click.UsageError(f"{file} must define: async def {file.stem}(experiment)")
-    run_and_exit("experiment", file.stem, script, **options)
+    run_and_exit("experiment", file.stem, _load_experiment(file), **options)
+
+
+def _load_experiment(file: Path) -> Any:
+    """Return the coroutine function that `file` defines."""
+    try:
+        script = read_script(file)
+    except InputError as error:
+        raise click.UsageError(str(error)) from None
+    try:
+        function = script.run("custom_experiment").get(file.stem)
+    except Exception as error:
+        raise click.UsageError(script.describe_error(error)) from None
+    if inspect.iscoroutinefunction(function):
+        return function
+    if not file.stem.isidentifier():
+        raise click.UsageError(f"{file} must be named after its function, but {file.stem!r} is not a Python name")
+    raise click.UsageError(f"{file} must define: async def {file.stem}(experiment)")
 
 
 @contextlib.contextmanager
@@ -223,5 +238,6 @@ def _save_svg_on_exit(console: Console, svg: OutputFile | None) -> Iterator[None
         yield
     finally:
         if svg is not None:
-            svg.path.parent.mkdir(parents=True, exist_ok=True)
+            with contextlib.suppress(OSError):  # The write then fails, and names the cause.
+                svg.path.parent.mkdir(parents=True, exist_ok=True)
             svg.write(render_svg(console, "make demo"))

@@ -25,6 +25,7 @@ from paxos_twisted.cli.watch import TracePrinter, make_live_merger
 from paxos_twisted.common.console import make_console
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.stdio import standard_streams
+from paxos_twisted.common.text_input import InputError
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.config.config import Config, ConfigError, load
@@ -45,6 +46,7 @@ from paxos_twisted_lab.local.cluster import (
 from paxos_twisted_lab.local.ports import are_free
 from paxos_twisted_lab.roles.handler_checks import check_handlers
 from paxos_twisted_lab.roles.loader import RoleError
+from paxos_twisted_lab.script import read_script
 
 REFRESH_INTERVAL_S: Final = 0.25
 
@@ -204,9 +206,11 @@ def _check_roles(roles_file: Path, engine: str) -> None:
     """Fail unless the custom roles pass the handler checks, since a wrong role could damage the cluster's data."""
     if engine != "multipaxos":
         raise click.UsageError(f"--roles requires the multipaxos engine, not {engine}.")
+    if not roles_file.is_file():
+        raise click.UsageError(f"--roles requires a regular file, because each node reads {roles_file} when it starts.")
     try:
-        verdicts = list(check_handlers(roles_file))
-    except RoleError as error:
+        verdicts = list(check_handlers(read_script(roles_file)))
+    except (InputError, RoleError) as error:
         raise click.UsageError(str(error)) from None
     if failures := [verdict.text for verdict in verdicts if not verdict.has_passed]:
         raise ClusterError("\n".join([f"{roles_file} is not ready to run a cluster:", *failures]))

@@ -7,7 +7,6 @@ A result that differs harmlessly only causes a warning; see `conventions`.
 import textwrap
 from collections.abc import Iterator, Sequence
 from io import StringIO
-from pathlib import Path
 from random import Random
 from typing import Any, Final, NamedTuple
 
@@ -24,9 +23,9 @@ from paxos_twisted_lab.roles.loader import (
     format_message,
     get_handler_name,
     load_roles,
-    make_excerpt,
     redirect_output,
 )
+from paxos_twisted_lab.script import Script, make_excerpt
 
 RANDOM_CASES: Final = 200
 PRINTED_LINES_MAX: Final = 20
@@ -186,25 +185,25 @@ CASES: Final[dict[type, Sequence[Case]]] = {
 # fmt: on
 
 
-def check_handlers(path: Path) -> Iterator[Verdict]:
-    """Check each role in the file at `path`, up to its first failure. The file runs in another process.
+def check_handlers(script: Script) -> Iterator[Verdict]:
+    """Check each role in a file, up to its first failure. The file runs in another process.
 
     Raises:
         RoleError: The file cannot be loaded.
     """
     try:
-        with Worker(lambda: _check_roles(path), TIMEOUT_S, MEMORY_BYTES_MAX) as worker:
+        with Worker(lambda: _check_roles(script), TIMEOUT_S, MEMORY_BYTES_MAX) as worker:
             for item in worker:
                 if isinstance(item, RoleError):
                     raise item
                 yield item
     except WorkerError as error:
-        yield Verdict(path.name, f"✗ {path}: {error}", has_crashed=True)
+        yield Verdict(script.path.name, f"✗ {script.path}: {error}", has_crashed=True)
 
 
-def _check_roles(path: Path) -> Iterator[Verdict | RoleError]:
+def _check_roles(script: Script) -> Iterator[Verdict | RoleError]:
     try:
-        roles = _load_quietly(path)
+        roles = _load_quietly(script)
     except RoleError as error:
         yield error
         return
@@ -222,9 +221,9 @@ def _check_roles(path: Path) -> Iterator[Verdict | RoleError]:
             yield Verdict(name, text, has_passed=True, warnings=tuple(warnings.values()))
 
 
-def _load_quietly(path: Path) -> dict[type, CustomRole]:
+def _load_quietly(script: Script) -> dict[type, CustomRole]:
     with redirect_output(StringIO()):
-        return {role.built_in: role for role in load_roles(path)}
+        return {role.built_in: role for role in load_roles(script)}
 
 
 def _diagnose(role: CustomRole, case: Case, failure: Verdict) -> Verdict:
@@ -232,7 +231,7 @@ def _diagnose(role: CustomRole, case: Case, failure: Verdict) -> Verdict:
     rule = f"{case.kind}: {case.rule} [{case.source}]"
     if failure.text.startswith(f"✗ {failure.name}.__init__"):
         rule = "Keep the constructor's parameters as they are in the skeleton. They are passed by position."
-    if _run_case(_load_quietly(role.path)[role.built_in], case, {}) is None:
+    if _run_case(_load_quietly(role.script)[role.built_in], case, {}) is None:
         rule = (
             "Instances must not share state, but this case fails only after others have run. Create each list, set "
             "and dict in __init__, not as a class attribute, global variable or default argument."

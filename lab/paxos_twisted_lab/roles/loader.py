@@ -1,7 +1,6 @@
 """Loading and calling of custom roles, with errors that point to the student's code."""
 
 import inspect
-import runpy
 import signal
 import sys
 import traceback
@@ -9,11 +8,9 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, redirect_stdout
 from difflib import get_close_matches
 from functools import partial
-from pathlib import Path
 from types import FrameType
 from typing import Any, Final, NamedTuple, TextIO
 
-from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.consensus.multipaxos import (
     NOOP,
     Accept,
@@ -27,6 +24,7 @@ from paxos_twisted.consensus.multipaxos import (
     Vote,
 )
 from paxos_twisted.protocol.command import split_run
+from paxos_twisted_lab.script import Script, make_excerpt
 
 HANDLERS: Final[dict[type, tuple[str, ...]]] = {
     Acceptor: ("handle_prepare", "handle_accept"),
@@ -52,8 +50,6 @@ WATCHDOG_INTERVAL_S: Final = 0.1
 MEMORY_BYTES_MAX: Final = 4 * 1024**3
 """The limit for all processes of a check together."""
 
-MESSAGE_CHARACTERS_MAX: Final = 800
-
 
 class RoleError(Exception):
     """A custom role cannot be loaded, has failed, or has returned something that a node cannot act on.
@@ -74,11 +70,11 @@ class _TimedOut(BaseException):
 
 
 class CustomRole(NamedTuple):
-    """The class `cls`, loaded from `path`, which replaces the role `built_in`. Use it only on the main thread."""
+    """The class `cls`, loaded from `script`, which replaces the role `built_in`. Use it only on the main thread."""
 
     built_in: type
     cls: type
-    path: Path
+    script: Script
 
     @property
     def reference(self) -> "CustomRole":
@@ -98,7 +94,7 @@ class CustomRole(NamedTuple):
                 setattr(instance, name, value)
             return instance
 
-        return _call_each(self.path, construct, [None], HANDLER_TIMEOUT_S)[0]
+        return _call_each(self.script, construct, [None], HANDLER_TIMEOUT_S)[0]
 
     def handle(self, instance: Any, messages: Iterable[Any]) -> list[Any]:
         """Pass each message to its handler, and return the results.
@@ -106,7 +102,7 @@ class CustomRole(NamedTuple):
         Raises:
             RoleError: A handler failed or timed out.
         """
-        return _call_each(self.path, partial(_dispatch, instance), messages, HANDLER_TIMEOUT_S)
+        return _call_each(self.script, partial(_dispatch, instance), messages, HANDLER_TIMEOUT_S)
 
     def reject(self, message: Any, result: Any, reason: str) -> RoleError:
         """Return the error for an unusable result."""
@@ -114,13 +110,14 @@ class CustomRole(NamedTuple):
         return RoleError(f"{call} returned {abbreviate(result)}, but {reason}.", message)
 
 
-def load_roles(path: Path) -> list[CustomRole]:
-    """Run the file at `path`, and return the roles that it defines or imports from neighboring files.
+def load_roles(script: Script) -> list[CustomRole]:
+    """Run a file, and return the roles that it defines or imports from neighboring files.
 
     Raises:
         RoleError: The file fails to run, has no role, has two classes for one role, or lacks a handler.
     """
-    namespace = _call_each(path, lambda _: _run_file(path), [None], IMPORT_TIMEOUT_S)[0]
+    path = script.path
+    namespace = _call_each(script, lambda _: _run_file(script), [None], IMPORT_TIMEOUT_S)[0]
     classes = {value for value in namespace.values() if inspect.isclass(value) and value not in HANDLERS}
     roles: list[CustomRole] = []
     for built_in, handlers in HANDLERS.items():
@@ -134,20 +131,20 @@ def load_roles(path: Path) -> list[CustomRole]:
         for cls in candidates:
             if any(role.cls is cls for role in roles):
                 raise RoleError(f"{path}: {cls.__name__} has the handlers of several roles; write one class for each")
-            _check_methods(path, cls, built_in)
-            roles.append(CustomRole(built_in, cls, path))
+            _check_methods(script, cls, built_in)
+            roles.append(CustomRole(built_in, cls, script))
     if not roles:
         raise RoleError(f"{path} has no acceptor, proposer or learner class; to start one, run: paxossim skeleton")
     return roles
 
 
-def _run_file(path: Path) -> dict[str, Any]:
+def _run_file(script: Script) -> dict[str, Any]:
     """Run a file, and forget the neighbors that it imports so that the next call starts afresh."""
-    directory = path.resolve().parent
+    directory = script.path.resolve().parent
     known = set(sys.modules)
     sys.path.insert(0, str(directory))
     try:
-        return runpy.run_path(str(path), run_name="custom_roles")
+        return script.run("custom_roles")
     finally:
         sys.path.remove(str(directory))
         if str(directory) not in sys.path:
@@ -161,8 +158,9 @@ def _find_misspelling(cls: type, handler: str) -> str:
     return "".join(get_close_matches(handler, set(dir(cls)) - {handler}, 1, 0.85))
 
 
-def _check_methods(path: Path, cls: type, built_in: type) -> None:
+def _check_methods(script: Script, cls: type, built_in: type) -> None:
     """Raise `RoleError` if a handler is missing, or if the class has a method that it wrongly expects to be called."""
+    path = script.path
     overridden = {name for name in dir(built_in) if getattr(cls, name, None) not in (None, getattr(built_in, name))}
     for handler in set(HANDLERS[built_in]) - overridden:
         if similar := _find_misspelling(cls, handler):
@@ -210,7 +208,7 @@ def split_accept(accept: Accept) -> list[Accept]:
     return [Accept(accept.sender, slot, accept.rnd, value) for slot, value in enumerate(values, accept.slot)]
 
 
-def _call_each(path: Path, function: Callable[[Any], Any], messages: Iterable[Any], timeout_s: float) -> list[Any]:
+def _call_each(script: Script, function: Callable[[Any], Any], messages: Iterable[Any], timeout_s: float) -> list[Any]:
     """Call `function` on each message, and raise `RoleError` if a call fails or takes longer than `timeout_s`.
 
     The watchdog counts signals instead of reading a clock, so it does not blame a process that was paused.
@@ -237,23 +235,14 @@ def _call_each(path: Path, function: Callable[[Any], Any], messages: Iterable[An
             signal.setitimer(signal.ITIMER_REAL, *previous_timer)
             signal.signal(signal.SIGALRM, previous_handler)
     except (Exception, SystemExit, _TimedOut) as error:
-        raise RoleError(_describe_error(path, error), message) from None
+        raise RoleError(_describe_error(script, error), message) from None
     return results
 
 
-def _describe_error(path: Path, error: BaseException) -> str:
-    """Describe an error by the innermost line in the directory of `path`."""
-    if isinstance(error, SyntaxError):
-        return f"{error.filename}, line {error.lineno}: {type(error).__name__}: {make_excerpt(str(error.msg))}"
+def _describe_error(script: Script, error: BaseException) -> str:
     if isinstance(error, NotImplementedError):
-        text = "not implemented yet; to use the built-in role for now, delete the class"
-    else:
-        text = str(error) if isinstance(error, _TimedOut) else f"{type(error).__name__}: {error}".removesuffix(": ")
-        text = make_excerpt(text)
-    for frame in reversed(traceback.extract_tb(error.__traceback__)):
-        if frame.line and Path(frame.filename).resolve().parent == path.resolve().parent:
-            return f"{frame.filename}, line {frame.lineno}: {text}\n    {make_excerpt(frame.line)}"
-    return f"{path}: {text}"
+        return script.describe_error(error, "not implemented yet; to use the built-in role for now, delete the class")
+    return script.describe_error(error, str(error) if isinstance(error, _TimedOut) else "")
 
 
 def format_message(value: Any) -> str:
@@ -269,9 +258,3 @@ def format_message(value: Any) -> str:
 def abbreviate(value: Any) -> str:
     """Return the start of `format_message(value)`."""
     return make_excerpt(format_message(value))
-
-
-def make_excerpt(text: str) -> str:
-    """Return the start of text that a custom role has produced, with control characters escaped."""
-    text = escape_control_chars(text[: MESSAGE_CHARACTERS_MAX + 1])
-    return text if len(text) <= MESSAGE_CHARACTERS_MAX else f"{text[:MESSAGE_CHARACTERS_MAX]}…"

@@ -24,12 +24,14 @@ from paxos_twisted.common.console import make_console
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.output_file import STANDARD_STREAM, OutputFile, OutputFileType, replace_file
 from paxos_twisted.common.stdio import standard_streams
+from paxos_twisted.common.text_input import InputError
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.observability.recording.page import render_player
 from paxos_twisted.observability.traces.trace_types import TraceLine
 from paxos_twisted_lab.isolation import Worker, WorkerError
 from paxos_twisted_lab.roles.handler_checks import check_handlers
 from paxos_twisted_lab.roles.loader import HANDLERS, MEMORY_BYTES_MAX, RoleError, load_roles
+from paxos_twisted_lab.script import Script, read_script
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.counterexamples.core_rules import CORE_RULES
 from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions, Trace
@@ -139,19 +141,21 @@ def cli(context: click.Context, roles_file: Path | None) -> None:
     if context.invoked_subcommand not in (None, "swarm", "replay", "scenario", "record"):
         raise click.UsageError(f"--roles cannot be used with {context.invoked_subcommand}.")
     try:
+        script = read_script(roles_file)
         if context.invoked_subcommand is None:
-            sys.exit(0 if _check_roles(roles_file) else EXIT_VIOLATION)
-        roles = load_roles(roles_file)
-    except RoleError as error:
+            sys.exit(0 if _check_roles(script) else EXIT_VIOLATION)
+        roles = load_roles(script)
+    except (InputError, RoleError) as error:
         raise click.UsageError(str(error)) from None
     context.obj = roles
     context.with_resource(mutation.apply_mutant(custom_roles.make_mutant(roles)))
 
 
-def _check_roles(roles_file: Path) -> bool:
+def _check_roles(script: Script) -> bool:
     """Check custom roles handler by handler and then in the simulator, and return whether they passed."""
+    roles_file = script.path
     verdicts = []
-    for verdict in check_handlers(roles_file):
+    for verdict in check_handlers(script):
         click.echo("\n".join((verdict.text, *verdict.warnings)))
         verdicts.append(verdict)
     if any(verdict.has_crashed for verdict in verdicts):
@@ -160,7 +164,7 @@ def _check_roles(roles_file: Path) -> bool:
     is_safe = False
     terminal = make_console()  # The worker has no terminal to inspect.
     console = make_console(force_terminal=terminal.is_terminal, width=terminal.width)
-    simulate = partial(_simulate_roles, roles_file, console, is_correct=not failed)
+    simulate = partial(_simulate_roles, script, console, is_correct=not failed)
     try:
         with Worker(simulate, ROLES_TIMEOUT_S, MEMORY_BYTES_MAX) as worker:
             for item in worker:
@@ -177,9 +181,10 @@ def _check_roles(roles_file: Path) -> bool:
     return is_safe and not failed
 
 
-def _simulate_roles(roles_file: Path, console: Console, *, is_correct: bool) -> Iterator[str | bool]:
+def _simulate_roles(script: Script, console: Console, *, is_correct: bool) -> Iterator[str | bool]:
     """Yield the text of a report, formatted for `console`, and finally whether all invariants held."""
-    roles = load_roles(roles_file)
+    roles_file = script.path
+    roles = load_roles(script)
     for built_in in HANDLERS:
         if all(role.built_in is not built_in for role in roles):
             yield f"- {built_in.__name__}: not in {roles_file}, so the built-in one is used."
@@ -500,7 +505,7 @@ def _make_line_printer(screen: TracePrinter) -> Callable[[TraceLine], None]:
 def _format_replay_command(seed: int, config: swarm.SimConfig) -> str:
     """Return the command line that replays a seed with tracing."""
     roles_file = _get_roles_file()
-    program = "paxossim" if roles_file is None else f"paxossim --roles {roles_file}"
+    program = "paxossim" if roles_file is None else f"paxossim --roles {shlex.quote(str(roles_file))}"
     return f"{program} replay {seed}{config.format_options()} --trace"
 
 

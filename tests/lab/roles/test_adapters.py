@@ -8,12 +8,13 @@ import pytest
 from paxos_twisted.consensus.multipaxos import NOOP, Accept, Decision, Learn, Prepare, Promise, Vote
 from paxos_twisted_lab.roles.adapters import SLOTS_PER_LEARNER, AcceptorAdapter, LearnerAdapter, ProposerAdapter
 from paxos_twisted_lab.roles.loader import RoleError, load_roles
+from paxos_twisted_lab.script import read_script
 from tests.lab.roles.mistakes import MISTAKES, SOLUTION, write_roles
 
 
 def recover_log(path: Path) -> list[Decision]:
     """Run both phases on a single node that has voted in slots 0, 1 and 3."""
-    roles = load_roles(path)
+    roles = load_roles(read_script(path))
     acceptor, learner = AcceptorAdapter(roles[0], 1), LearnerAdapter(roles[2], 1, 1)
     proposer = ProposerAdapter(roles[1], 1, 1, -1, alpha=8)
     acceptor.handle_accept(Accept(1, 0, 0, b"AB", 2))
@@ -43,13 +44,15 @@ def test_wrong_result_is_not_corrected(name: str, values: bytes, tmp_path: Path)
 
 def test_redundant_and_unsorted_votes_are_not_sent(tmp_path: Path) -> None:
     path = write_roles(tmp_path, "crnd, votes)", "crnd, [*reversed(self.accepted.values()), *votes, Vote(1, 1, b'X')])")
-    acceptor = AcceptorAdapter(load_roles(path)[0], 1)
+    acceptor = AcceptorAdapter(load_roles(read_script(path))[0], 1)
     acceptor.handle_accept(Accept(2, 0, 2, b"ABC", 3))
     assert acceptor.handle_prepare(Prepare(3, 1, 3)).votes == (Vote(1, 2, b"BC", 2),)
 
 
 def test_vote_against_a_promise_is_persisted(tmp_path: Path) -> None:
-    acceptor = AcceptorAdapter(load_roles(write_roles(tmp_path, *MISTAKES["acceptor breaks its promise"][:2]))[0], 1)
+    acceptor = AcceptorAdapter(
+        load_roles(read_script(write_roles(tmp_path, *MISTAKES["acceptor breaks its promise"][:2])))[0], 1
+    )
     acceptor.handle_prepare(Prepare(3, 0, 3))
     assert acceptor.handle_accept(Accept(2, 0, 2, b"A")) == Learn(1, 0, 2, b"A")
     assert acceptor.unwritten_votes == [Vote(0, 2, b"A")]
@@ -78,7 +81,7 @@ def test_unusable_result_is_explained(correct: str, wrong: str, text: str, tmp_p
 
 
 def test_compaction_replays_only_the_retained_votes_and_the_promise() -> None:
-    acceptor = AcceptorAdapter(load_roles(SOLUTION)[0], 1)
+    acceptor = AcceptorAdapter(load_roles(read_script(SOLUTION))[0], 1)
     acceptor.handle_accept(Accept(2, 0, 2, b"ABC", 3))
     acceptor.handle_accept(Accept(3, 1, 3, b"D"))
     acceptor.handle_prepare(Prepare(2, 0, 5))
@@ -88,7 +91,7 @@ def test_compaction_replays_only_the_retained_votes_and_the_promise() -> None:
 
 
 def test_learners_of_decided_slots_are_discarded() -> None:
-    role = load_roles(SOLUTION)[2]
+    role = load_roles(read_script(SOLUTION))[2]
     learner, count = LearnerAdapter(role, 1, 3), SLOTS_PER_LEARNER - 1
     for slot in range(0, 4 * count, count):
         learner.handle_accept(Accept(1, slot, 1, b"A" * count, count))

@@ -8,18 +8,21 @@ import pytest
 from paxos_twisted_lab.roles import loader
 from paxos_twisted_lab.roles.handler_checks import check_handlers
 from paxos_twisted_lab.roles.loader import RoleError, load_roles
+from paxos_twisted_lab.script import read_script
 from tests.lab.roles.mistakes import MISTAKES, SOLUTION, VARIANTS, write_roles
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 
 
 def get_failure(path: Path) -> str:
-    (text,) = (verdict.text for verdict in check_handlers(path) if not verdict.has_passed)
+    (text,) = (verdict.text for verdict in check_handlers(read_script(path)) if not verdict.has_passed)
     return " ".join(text.split())
 
 
 def test_solution_passes() -> None:
-    assert [(verdict.has_passed, verdict.warnings) for verdict in check_handlers(SOLUTION)] == [(True, ())] * 3
+    assert [(verdict.has_passed, verdict.warnings) for verdict in check_handlers(read_script(SOLUTION))] == [
+        (True, ())
+    ] * 3
 
 
 @pytest.mark.parametrize("name", MISTAKES)
@@ -36,7 +39,7 @@ def test_mistake_is_reported_with_the_rule_that_it_breaks(name: str, tmp_path: P
 @pytest.mark.stage("checks")
 def test_harmless_difference_is_only_a_warning(name: str, tmp_path: Path) -> None:
     correct, variant, hint = VARIANTS[name]
-    verdicts = list(check_handlers(write_roles(tmp_path, correct, variant)))
+    verdicts = list(check_handlers(read_script(write_roles(tmp_path, correct, variant))))
     assert all(verdict.has_passed for verdict in verdicts), verdicts
     warning = next(warning for verdict in verdicts for warning in verdict.warnings)
     assert re.search(f"Convention: .*{hint}", warning)
@@ -93,13 +96,13 @@ def test_failure_points_to_its_line(statement: str, text: str, tmp_path: Path, m
 )
 def test_unusable_file_is_rejected(correct: str, wrong: str, text: str, tmp_path: Path) -> None:
     with pytest.raises(RoleError, match=text):
-        load_roles(write_roles(tmp_path, correct, wrong))
+        load_roles(read_script(write_roles(tmp_path, correct, wrong)))
 
 
 def test_subset_can_be_imported_from_a_neighbor(tmp_path: Path) -> None:
     write_roles(tmp_path, *MISTAKES["acceptor shares its votes"][:2])
     (path := tmp_path / "main.py").write_text("from roles import Acceptor")
-    assert len(load_roles(path)) == 1
+    assert len(load_roles(read_script(path))) == 1
     assert "must not share state" in get_failure(path)
 
 
@@ -108,7 +111,7 @@ def test_helper_classes_and_late_imports_are_allowed(tmp_path: Path) -> None:
     (tmp_path / "late_neighbor.py").touch()
     path = write_roles(tmp_path, "self.promised = accept.rnd", "self.promised = accept.rnd; import late_neighbor")
     path.write_text(f"{path.read_text()}class SlotLearner: pass")
-    assert [verdict.has_passed for verdict in check_handlers(path)] == [True] * 3
+    assert [verdict.has_passed for verdict in check_handlers(read_script(path))] == [True] * 3
 
 
 def test_constructor_error_cites_no_rule_of_paxos(tmp_path: Path) -> None:
