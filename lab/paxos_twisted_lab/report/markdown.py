@@ -1,22 +1,38 @@
-"""Rendering of a report as Markdown."""
+"""Rendering of a report as Markdown.
+
+Names, titles and the details of checks can contain a user's text, so every string of a report passes through `_escape`
+or `_render_code_block`.
+"""
+
+import re
+from typing import Final
+from urllib.parse import quote
 
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS
 from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES, FailoverBreakdown
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_lab.report.model import LONGER_WAIT_NOTE, MAX_GAP_NOTE, Report, ScenarioResult
 
+_MARKUP: Final = re.compile(
+    r"[\\`*\[\]<|~$#]"
+    r"|&(?=#?\w+;)"  # An entity.
+    r"|(?<![^\W_])_|_(?![^\W_])"  # An underscore within a word is never emphasis.
+    r"|^[-+=>]"  # The start of a list, a rule or a quotation.
+)
+_LIST_NUMBER: Final = re.compile(r"^(\d+)(?=[.)](?: |$))")
+
 
 def render_markdown(report: Report) -> str:
     """Render the complete Markdown document."""
-    lines = [f"# {report.title}", "", f"**{report.message}**", ""]
+    lines = [f"# {_escape(report.title)}", "", f"**{_escape(report.message)}**", ""]
     if report.dashboard_url:
-        lines += [f"[The whole test on the failover dashboard]({report.dashboard_url})", ""]
+        lines += [_render_link("The whole test on the failover dashboard", report.dashboard_url), ""]
     columns = ["scenario", "safety", "timing", "outage", "limit", "in timeouts", "leader changes"]
     columns = columns[:-1] if report.is_leaderless else columns
     lines += [_render_row(columns), _render_row(["---"] * len(columns))]
     for scenario in report.scenarios:
         cells = [
-            f"[{scenario.name}](#{scenario.name})",
+            _render_link(scenario.name, f"#{quote(scenario.name)}"),
             f"{VERDICT_SYMBOLS[scenario.safety]} {scenario.safety_text}",
             "" if scenario.timing is None else f"{VERDICT_SYMBOLS[scenario.timing]} {scenario.timing_text}",
             _render_outage(scenario),
@@ -29,9 +45,9 @@ def render_markdown(report: Report) -> str:
         lines += _render_scenario(scenario)
     if report.environment:
         lines += ["", "## Environment", "", "| | |", "| --- | --- |"]
-        lines += [f"| {name} | {value} |" for name, value in report.environment.items()]
+        lines += [_render_row([_escape(name), _escape(value)]) for name, value in report.environment.items()]
     if report.settings:
-        lines += ["", "## Settings", "", "```yaml", report.settings.rstrip("\n"), "```"]
+        lines += ["", "## Settings", "", *_render_code_block(report.settings, "yaml")]
     return escape_control_chars("\n".join(lines), keep="\n") + "\n"
 
 
@@ -43,39 +59,44 @@ def _render_outage(scenario: ScenarioResult) -> str:
 
 
 def _render_scenario(scenario: ScenarioResult) -> list[str]:
-    lines = ["", f"## {scenario.name}", "", f"{scenario.title}.", ""]
+    lines = ["", f"## {_escape(scenario.name)}", "", _escape(f"{scenario.title}."), ""]
     if scenario.skip_reason:
-        return [*lines, f"Skipped: {scenario.skip_reason}."]
+        return [*lines, f"Skipped: {_escape(scenario.skip_reason)}."]
     for heading, is_timing in ("Safety", False), ("Timing", True):
         if checks := [check for check in scenario.checks if check.is_timing == is_timing]:
             lines += [f"{heading}:", ""]
             for check in checks:
-                lines.append(f"- {VERDICT_SYMBOLS[check.verdict]} {check.name}" + (check.text and f": {check.text}"))
+                summary, _, details = check.text.partition("\n")
+                item = f"- {VERDICT_SYMBOLS[check.verdict]} {_escape(check.name)}"
+                lines.append(item + (check.text and f": {_escape(summary)}"))
+                if details:
+                    lines += [f"  {line}" for line in _render_code_block(details)]
             lines.append("")
-    lines = [*lines, f"Load of {scenario.load_text}."] if scenario.load_text else lines[:-1]
+    lines = [*lines, f"Load of {_escape(scenario.load_text)}."] if scenario.load_text else lines[:-1]
     if scenario.dashboard_url:
-        lines += ["", f"[Dashboard]({scenario.dashboard_url})"]
+        lines += ["", _render_link("Dashboard", scenario.dashboard_url)]
     if scenario.recording:
-        lines += ["", f"[Recording]({scenario.recording_name})"]
+        lines += ["", _render_link("Recording", quote(scenario.recording_name))]
     if scenario.breakdowns:
         lines += ["", *_render_phase_table(scenario.breakdowns)]
         if len(scenario.breakdowns) == 1 and (notes := scenario.breakdowns[0].notes):
-            lines += ["", f"Note: {'; '.join(notes)}."]
+            lines += ["", f"Note: {_escape('; '.join(notes))}."]
     elif scenario.no_breakdown_reason:
-        lines += ["", f"No failover breakdown is available ({scenario.no_breakdown_reason})."]
+        lines += ["", f"No failover breakdown is available ({_escape(scenario.no_breakdown_reason)})."]
     if scenario.longer_waits:
-        lines += ["", LONGER_WAIT_NOTE, "", *(f"- {wait}" for wait in scenario.longer_waits)]
+        lines += ["", LONGER_WAIT_NOTE, "", *(f"- {_escape(str(wait))}" for wait in scenario.longer_waits)]
     if scenario.clients:
         lines += ["", "| client | completed | mean | min | max | median | std dev | p99 | max gap |"]
         lines += ["| --- |" + " --- |" * 8]
         for row in scenario.clients:
             times = " | ".join(f"{row[key]:.2f}" for key in ("mean", "min", "max", "median", "stdev", "p99", "gap_ms"))
-            lines.append(f"| {row['client']} | {row['count']} | {times} |")
+            lines.append(f"| {_escape(str(row['client']))} | {row['count']} | {times} |")
         lines += ["", "Round-trip times in milliseconds; sample standard deviation (n-1). " + MAX_GAP_NOTE]
         if scenario.comparison:
-            lines += ["", scenario.comparison]
+            lines += ["", _escape(scenario.comparison)]
     if scenario.artifacts:
-        lines += ["", "Raw files: " + ", ".join(f"[{name}]({path})" for name, path in scenario.artifacts.items())]
+        links = (_render_link(name, quote(path)) for name, path in scenario.artifacts.items())
+        lines += ["", f"Raw files: {', '.join(links)}"]
     return lines
 
 
@@ -92,3 +113,19 @@ def _render_phase_table(breakdowns: list[FailoverBreakdown]) -> list[str]:
 
 def _render_row(cells: list[str]) -> str:
     return f"| {' | '.join(cells)} |"
+
+
+def _render_link(text: str, url: str) -> str:
+    # Spaces and parentheses would end the destination, and a vertical bar would end a table's cell.
+    return f"[{_escape(text)}]({quote(url, safe=':/?#@!$&*+,;=%')})"
+
+
+def _render_code_block(text: str, language: str = "") -> list[str]:
+    """Return the lines of a code block, with a fence that the text cannot close."""
+    fence = "`" * max([3, *(len(run) + 1 for run in re.findall("`+", text))])
+    return [fence + language, *text.rstrip("\n").split("\n"), fence]
+
+
+def _escape(text: str) -> str:
+    """Return one line of Markdown that renders as `text`, without its leading and trailing spaces."""
+    return _LIST_NUMBER.sub(r"\1\\", _MARKUP.sub(r"\\\g<0>", escape_control_chars(text).strip()))

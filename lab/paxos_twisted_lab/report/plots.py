@@ -10,6 +10,7 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter, NullLocator
 
 from paxos_twisted.checker.failover.breakdown import BEFORE_FAULT, ELECT, PHASE_LABELS, FailoverBreakdown
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_lab.report.model import (
     DOWN,
     PAUSED,
@@ -50,6 +51,7 @@ STYLE: Final = {
     "axes.axisbelow": True,
     "grid.color": GRID_COLOR,
     "grid.linewidth": 0.7,
+    "text.parse_math": False,  # Otherwise, a label with two dollar signs is a formula.
     "text.color": TEXT_COLOR,
     "xtick.color": MUTED_COLOR,
     "ytick.color": MUTED_COLOR,
@@ -101,7 +103,7 @@ def plot_failover(scenario: ScenarioResult, index: int) -> str:
         )
         middle_ms = (begin_s - origin_s) * 1000 + breakdown.gap_ms / 2
         top.annotate(
-            f"client {breakdown.client} waits {breakdown.gap_ms:.1f} ms",
+            f"client {escape_control_chars(str(breakdown.client))} waits {breakdown.gap_ms:.1f} ms",
             (middle_ms, 0.93),
             xycoords=("data", "axes fraction"),
             ha="center",
@@ -228,7 +230,7 @@ def _draw_replies(axes: Any, replies: Sequence[ReplySample], stems: bool = False
             color=color,
             alpha=0.9 if stems else 0.55,
             linewidths=0,
-            label=f"client {client}",
+            label=f"client {escape_control_chars(client)}",
             zorder=3,
         )
     if 1 < len(clients) <= len(CLIENT_COLORS):
@@ -260,7 +262,7 @@ def _draw_annotations(axes: Any, plot_data: PlotData) -> None:
             zorder=4,
         )
         axes.annotate(
-            f" {annotation.text}",
+            f" {escape_control_chars(annotation.text)}",
             (annotation.time_s, 0.97),
             xycoords=("data", "axes fraction"),
             va="top",
