@@ -72,7 +72,7 @@ def distribute(config: Config, volumes: Path, prefix: str) -> None:
     """Write the configuration and credentials to the node, client and Prometheus volumes."""
     identities = {f"node{node.id}": f"node-{node.id}" for node in config.nodes} | {"client": OPERATOR}
     for volume, name in identities.items():
-        write_file(volumes / volume / "cluster.yml", config.path.read_bytes())
+        write_file(volumes / volume / "cluster.yml", config.text.encode())
         copy_credentials(config, name, volumes / volume / "certs")
 
     # Prometheus runs under another UID and must be able to read its key.

@@ -18,6 +18,7 @@ import yaml
 
 from paxos_twisted.cli.prometheus_sd import configured_targets, render_targets
 from paxos_twisted.config.config import Config
+from paxos_twisted.config.yaml_loader import parse_yaml
 from paxos_twisted_lab.local.ports import allocate_ports
 
 HERE: Final = Path(__file__).parent
@@ -143,7 +144,7 @@ def run_prometheus(
     """
     command = [find_program("prometheus")]
     shutil.copytree(HERE / "rules", directory / "rules")
-    settings = yaml.safe_load((HERE / "prometheus.yml").read_text("utf-8"))
+    settings: Any = parse_yaml((HERE / "prometheus.yml").read_text("utf-8"))[0]
     if cert_dir is None:
         for job in settings["scrape_configs"]:
             job.pop("scheme", None)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import yaml
@@ -23,6 +24,7 @@ from paxos_twisted.admin.admin_client import AdminClient, fetch_statuses, find_l
 from paxos_twisted.apps.kv.state_machine import Get, Put
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.certificates import ensure_certificates
+from paxos_twisted.config.yaml_loader import parse_yaml
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.local.cluster import LocalCluster
 
@@ -136,12 +138,12 @@ class PaxosTwisted(WireSystem):
 
     def _prepare(self) -> Iterable[int]:
         run_program([*self.python, "-c", CREATE_CLUSTER, str(self._directory), json.dumps(self._options)])
-        path = LocalCluster(self._directory).config_path
-        document = yaml.safe_load(path.read_text(encoding="utf-8"))
+        config = LocalCluster(self._directory).config
+        document: Any = parse_yaml(config.text)[0]
         for entry in document["nodes"]:
             for key in entry.keys() & {"address", "http", "etcd"}:
                 entry[key] = entry[key].replace("127.0.0.1", self.hosts.get_address(entry["id"]))
-        path.write_text(yaml.safe_dump(document), encoding="utf-8")
+        config.path.write_text(yaml.safe_dump(document), encoding="utf-8")
         self.cluster = LocalCluster(self._directory)
         ensure_certificates(self.cluster.config)
         return self.cluster.members

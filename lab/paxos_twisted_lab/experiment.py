@@ -134,9 +134,8 @@ class Experiment:
         self.rng = Random(seed)
         self.is_leaderless = shared.engine in LEADERLESS_ENGINES
         self.scenario = ScenarioResult(name, title, metadata={"seed": seed})
-        settings = backend.config.path.read_text("utf-8") if backend.config.path else ""
         self.report = Report(
-            name, title, [self.scenario], {**backend.describe_environment(), "seed": str(seed)}, settings
+            name, title, [self.scenario], {**backend.describe_environment(), "seed": str(seed)}, backend.config.text
         )
         addresses = {address: int(node) for node, address in backend.config.addresses.items()}
         members = [int(node) for node in backend.config.members]

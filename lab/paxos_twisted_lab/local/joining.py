@@ -100,7 +100,7 @@ def _add_node(config: Config, port: int | None) -> Config:
     data_dir = os.path.relpath(last.data_dir.with_name(str(node)), config.path.parent)
     line = format_node(node, address, http, data_dir)
     # Appending keeps the user's comments, which parsing and rewriting the file would lose.
-    text = f"{config.path.read_text(encoding='utf-8').rstrip()}\n{line}\n"
+    text = f"{config.text.rstrip()}\n{line}\n"
     try:
         parse(text, str(config.path))
     except ConfigError as error:

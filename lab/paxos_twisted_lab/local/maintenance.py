@@ -1,17 +1,19 @@
 """Maintenance operations on a local cluster: membership changes, upgrades, backups and restores."""
 
+import json
 import shutil
 import subprocess
 from collections.abc import Collection
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
 import msgspec
-import yaml
 
 from paxos_twisted.admin.admin_client import TIMEOUT_S, NodeStatus
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.config.config import Config
+from paxos_twisted.config.config import Config, load
+from paxos_twisted.config.yaml_loader import parse_yaml
 from paxos_twisted.storage.directory import create
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.local.cluster import EXITED, LocalCluster
@@ -53,10 +55,10 @@ def remove_members(cluster: LocalCluster, nodes: Collection[NodeId]) -> None:
     Raises:
         ClusterError: The membership change failed.
     """
-    config = yaml.safe_load(cluster.config_path.read_text(encoding="utf-8"))
+    config: Any = parse_yaml(load(cluster.config_path).text)[0]
     config["nodes"] = [entry for entry in config["nodes"] if entry["id"] not in nodes]
     path = cluster.directory / "without.yml"
-    path.write_text(yaml.safe_dump(config), encoding="utf-8")
+    path.write_text(json.dumps(config, ensure_ascii=False), encoding="utf-8")
     reconfigure(path, "member", "apply")
 
 
