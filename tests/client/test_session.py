@@ -318,6 +318,9 @@ class ScriptedTerminal:
     async def read_argument(self, label: str, completions: Iterable[str]) -> str | None:
         raise AssertionError(label)
 
+    def locate(self, error: str) -> str:
+        return error
+
     def print_above_prompt(self, show: Callable[[], None]) -> None:
         show()
 

@@ -22,7 +22,6 @@ from paxos_twisted.apps.auction.state_machine import AuctionEvent, AuctionStatus
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.time_format import format_time_of_day
-from paxos_twisted_client.cli.arguments import parse_slash_command
 from paxos_twisted_client.cli.outcomes import (
     EXIT_OK,
     EXIT_USAGE,
@@ -31,7 +30,8 @@ from paxos_twisted_client.cli.outcomes import (
     outcome_to_json,
 )
 from paxos_twisted_client.cli.reactor import execute, submit
-from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, print_line
+from paxos_twisted_client.cli.slash_commands import split_slash_command
+from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, is_comment, print_line
 from paxos_twisted_client.core.executor import RequestExecutor
 from paxos_twisted_client.core.incarnation import RECOVERED
 from paxos_twisted_client.core.pool import Pool
@@ -39,6 +39,8 @@ from paxos_twisted_client.core.session import OK, UNKNOWN, Request
 from paxos_twisted_client.core.subscription import Subscription
 
 _INTEGER = re.compile(r"[+-]?\d[\d_']*")
+_AMOUNT = re.compile(r"(?<![^\W_])[A-Z]{0,3}\d")
+"""A number anywhere in a line, as in `1,000`, `$5`, `EUR5` or `bid 100`, but not the end of a name such as `lot7`."""
 
 
 class AuctionScreen:
@@ -58,6 +60,7 @@ class AuctionScreen:
         self._own_bids: set[int] = set()  # Amounts bid here, whose events would duplicate the replies.
         self._countdown: Countdown = Countdown(monotonic)
         self._exit_code = EXIT_OK
+        self._has_quit = False
 
     async def run(self) -> int:
         """Process input until it ends. Return 0 on a terminal, or the highest exit code for piped input."""
@@ -65,14 +68,15 @@ class AuctionScreen:
         if terminal.is_interactive:
             self._show_notice("Enter an integer to bid, or anything else for the status. Type /help or /quit.")
             self._join(self._app_cli.auction)
-        while True:
+        while not self._has_quit:
             try:
                 line = await terminal.read_command()
             except PromptCanceledError:
                 continue
-            if line is None or line.split()[:1] in (["/quit"], ["/exit"]):
+            if line is None:
                 break
-            await self._handle_line(line.strip())
+            if terminal.is_interactive or not is_comment(line):
+                await self._handle_line(line.strip())
         if self._subscription is not None:
             self._subscription.close()
         return EXIT_OK if terminal.is_interactive else self._exit_code
@@ -85,8 +89,10 @@ class AuctionScreen:
     async def _handle_line(self, line: str) -> None:
         app_cli = self._app_cli
         try:
-            name, argument = parse_slash_command(line)
-            if name == "/help":
+            name, argument = split_slash_command(line, SLASH_COMMANDS, with_argument=("/join", "/start"))
+            if name == "/quit":
+                self._has_quit = True
+            elif name == "/help":
                 for command, help_text in SLASH_COMMANDS.items():
                     self._show(Text.assemble("  ", (f"{command:<10}", "bold"), help_text))
             elif name == "/join":
@@ -99,13 +105,14 @@ class AuctionScreen:
                 await self._execute(app_cli.make_close())
             elif name == "/auctions":
                 await self._execute(Auctions())
+            elif _INTEGER.fullmatch(line):
+                await self._execute(app_cli.make_bid(parse_amount(line)))
             else:
-                await self._execute(self._parse_bid_or_status(line))
+                await self._execute(app_cli.make_status())
+                if _AMOUNT.search(line):  # The status alone would let the user believe that the bid had been placed.
+                    self._show_error(f"no bid was placed: {line!r} is not an integer; write only digits, as in 1000")
         except ValueError as error:
             self._show_error(str(error))
-
-    def _parse_bid_or_status(self, line: str) -> object:
-        return self._app_cli.make_bid(parse_amount(line)) if _INTEGER.fullmatch(line) else self._app_cli.make_status()
 
     async def _execute(self, op: object) -> None:
         if isinstance(op, Bid):
@@ -201,7 +208,7 @@ class AuctionScreen:
 
     def _show_error(self, text: str) -> None:
         self._exit_code = max(self._exit_code, EXIT_USAGE)
-        self._show(Text(text, style="red"))
+        self._show(Text(self._terminal.locate(text), style="red"))
 
     def _show(self, line: Text) -> None:
         console = self._out if self._terminal.is_interactive else self._err

@@ -1,6 +1,7 @@
 """The interactive chat screen, which prints incoming messages above the prompt."""
 
 import json
+import re
 from collections import deque
 from collections.abc import Sequence
 from zlib import crc32
@@ -12,9 +13,9 @@ from paxos_twisted.apps.chat.cli import SLASH_COMMANDS, ChatCli
 from paxos_twisted.apps.chat.limits import CHAT_BODY_CHARACTERS_MAX, CHAT_PAGE_MESSAGES_MAX
 from paxos_twisted.apps.chat.operations import History, Rooms
 from paxos_twisted.apps.chat.state_machine import ChatMessage, Page, RoomList
+from paxos_twisted.apps.cli import InputError
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.time_format import format_time_of_day
-from paxos_twisted_client.cli.arguments import UnknownOptionError, parse_slash_command
 from paxos_twisted_client.cli.chat_outbox import Outbox
 from paxos_twisted_client.cli.command_parser import CommandBuilder
 from paxos_twisted_client.cli.outcomes import (
@@ -25,6 +26,7 @@ from paxos_twisted_client.cli.outcomes import (
     outcome_to_json,
 )
 from paxos_twisted_client.cli.reactor import execute
+from paxos_twisted_client.cli.slash_commands import split_slash_command
 from paxos_twisted_client.cli.terminal import PromptCanceledError, PromptTerminal, Terminal, print_line
 from paxos_twisted_client.core.executor import RequestExecutor
 from paxos_twisted_client.core.incarnation import RECOVERED
@@ -37,6 +39,10 @@ BACKLOG_MESSAGES = 50
 
 UNSENT_MESSAGES_MAX = 1000
 """The number of unsent messages at which the screen stops reading input."""
+
+_SAY = re.compile(r"\s*/say(?:\s|$)")
+_COMMAND_LIKE = re.compile(r"\s*(/[A-Za-z]+)(?:\s|$)")
+"""A first word that may be a mistyped command, unlike that of `/usr/bin is full` or `// TODO`."""
 
 AUTHOR_COLORS = (
     "green",
@@ -67,6 +73,7 @@ class ChatScreen:
         self._outbox = Outbox(app_cli, self._executor, self._on_posted, self._on_delayed)
         self._subscription: Subscription | None = None
         self._exit_code = EXIT_OK
+        self._has_quit = False
         self._oldest = 0  # Position of the oldest message shown.
         self._next = -BACKLOG_MESSAGES  # The position after the newest message on screen.
         self._recent_authors: deque[str] = deque(maxlen=1000)
@@ -85,15 +92,17 @@ class ChatScreen:
             self._join(self._app_cli.room)
         else:
             self._outbox.stop_retrying()  # Nobody is there to end a long wait.
-        while not self._outbox.has_given_up:
+        while not (self._has_quit or self._outbox.has_given_up):
             try:
                 line = await terminal.read_command()
             except PromptCanceledError:
                 continue
-            if line is None or line.split()[:1] in (["/quit"], ["/exit"]):
+            if line is None:
                 break
-            if line.strip():
-                await self._handle_line(line.rstrip())
+            try:
+                await self._handle_line(line)
+            except InputError as error:
+                self._show_input_error(str(error))
         if terminal.is_interactive:
             self._exit_code = EXIT_OK  # The user has seen the earlier errors, and has moved on.
         had_unsent_messages = bool(self._outbox.posts)
@@ -127,13 +136,21 @@ class ChatScreen:
     # Input
 
     async def _handle_line(self, line: str) -> None:
-        try:
-            name, argument = parse_slash_command(line)
-        except UnknownOptionError as error:
-            self._show_error(str(error))
-            return
-        if not line.startswith("/"):
+        if say := _SAY.match(line):
+            await self._post(line[say.end() :])
+        elif command := _COMMAND_LIKE.match(line):
+            await self._run_command(command[1], line)
+        elif line.strip():
             await self._post(line)
+
+    async def _run_command(self, word: str, line: str) -> None:
+        advice = "to post the line, put /say before it"
+        try:
+            name, argument = split_slash_command(line, SLASH_COMMANDS, with_argument=("/join", "/history"))
+        except InputError as error:
+            raise InputError(f"{error}; {advice}") from None
+        if name == "/quit":
+            self._has_quit = True
         elif name == "/join":
             self._switch_room(argument)
         elif name == "/rooms":
@@ -151,12 +168,11 @@ class ChatScreen:
             for command, help_text in SLASH_COMMANDS.items():
                 self._show(Text.assemble("  ", (f"{command:<12}", "bold"), help_text))
         else:
-            self._show_error(f"unknown command {name}; see /help (a message cannot start with /)")
+            raise InputError(f"unknown command {word}; see /help, or {advice}")
 
     async def _post(self, body: str) -> None:
-        if len(body) > CHAT_BODY_CHARACTERS_MAX:
-            self._show_error(f"message must have at most {CHAT_BODY_CHARACTERS_MAX} characters, got {len(body)}")
-            return
+        if not 0 < len(body) <= CHAT_BODY_CHARACTERS_MAX:
+            raise InputError(f"message must have 1 to {CHAT_BODY_CHARACTERS_MAX} characters, got {len(body)}")
         self._outbox.add(self._app_cli.make_post(self._app_cli.room, body))
         # A user can keep typing while earlier lines are on their way.
         if not self._terminal.is_interactive or len(self._outbox.posts) >= UNSENT_MESSAGES_MAX:
@@ -181,14 +197,9 @@ class ChatScreen:
         self._show_notice(f"still sending {request.op.body!r}: {request.text}")
 
     def _switch_room(self, text: str) -> None:
-        try:
-            builder = CommandBuilder.from_tokens(self._app_cli, ["history", text])
-            op = builder.build_op()
-        except ValueError as error:
-            self._show_error(str(error))
-        else:
-            assert isinstance(op, History)
-            self._join(op.room)
+        op = CommandBuilder.from_tokens(self._app_cli, ["history", text]).build_op()
+        assert isinstance(op, History)
+        self._join(op.room)
 
     async def _list_rooms(self) -> None:
         after = ""
@@ -205,9 +216,8 @@ class ChatScreen:
 
     async def _show_history(self, text: str) -> None:
         """Show the messages that precede the oldest one on screen."""
-        if text.strip() and not text.strip().isdigit():
-            self._show_error(f"{text.strip()!r} is not a valid message count")
-            return
+        if not re.fullmatch("[0-9]{0,18}", text):
+            raise InputError(f"{text!r} is not a valid message count")
         stop = self._oldest
         start = max(stop - min(int(text or BACKLOG_MESSAGES), stop), 0)
         while start < stop:
@@ -276,6 +286,9 @@ class ChatScreen:
 
     def _show_notice(self, text: str) -> None:
         self._show(Text(text, style="dim"))
+
+    def _show_input_error(self, text: str) -> None:
+        self._show_error(self._terminal.locate(text))
 
     def _show_error(self, text: str) -> None:
         self._exit_code = max(self._exit_code, EXIT_USAGE)

@@ -9,6 +9,9 @@ from paxos_twisted.apps.cli import BUILTIN_COMMANDS, AppCli, CliArgument, CliCom
 COMMAND_FIELD: Final = "kind"
 """The pseudo-argument name that stands for the command itself."""
 
+_QUOTED_CHARS_MAX: Final = 60
+"""How much of an unknown command an error repeats. A file that is piped by mistake can have very long lines."""
+
 
 class CommandBuilder:
     """A partially entered command, which tracks the arguments that are still missing."""
@@ -39,7 +42,7 @@ class CommandBuilder:
             self.command = find_command(self.app_cli, tokens[0])
             arguments = (*self.command.arguments, *self.command.optional)
             if len(tokens) - 1 > len(arguments):
-                raise InputError(f"too many arguments; usage: {self.command.usage}")
+                raise InputError(f"too many arguments; usage: {self.command.usage} (quote text that has spaces)")
             for argument, token in zip(arguments, tokens[1:], strict=False):
                 self._set(argument, token)
 
@@ -52,6 +55,14 @@ class CommandBuilder:
             if argument.name not in self.values:
                 return argument.name
         return None
+
+    def check_complete(self) -> None:
+        """Raise `InputError` if something is missing, for input that cannot be prompted for it."""
+        if (name := self.next_missing()) is None:
+            return
+        if self.command is None:
+            raise InputError(f"missing command; write each {self.app_cli.unit} on one line: {self.app_cli.example}")
+        raise InputError(f"missing argument {name.upper()}; usage: {self.command.usage}")
 
     def get_prompt(self, name: str) -> str:
         """Return the prompt text for the argument `name`."""
@@ -113,7 +124,7 @@ def find_command(app_cli: AppCli, text: str) -> CliCommand:
     names = [*(command.name for command in app_cli.commands), *BUILTIN_COMMANDS]
     suggestions = get_close_matches(token, names, n=1)
     hint = f"; did you mean {suggestions[0]}?" if suggestions else f"; expected one of {', '.join(names)}"
-    raise InputError(f"unknown command {text!r}{hint}")
+    raise InputError(f"unknown command {text[:_QUOTED_CHARS_MAX]!r}{hint}")
 
 
 def _is_number(token: str) -> bool:

@@ -12,6 +12,7 @@ from paxos_twisted.common.stdio import OutputError, report_output_error
 from paxos_twisted_client.adapters.twisted import close_pool, make_reactor_io
 from paxos_twisted_client.cli.cli_options import ClientSettings
 from paxos_twisted_client.cli.connection_notices import ConnectionNotices
+from paxos_twisted_client.cli.outcomes import EXIT_USAGE
 from paxos_twisted_client.cli.pools import make_silent_pool_factory
 from paxos_twisted_client.cli.reactor import run_reactor
 from paxos_twisted_client.cli.repl import Repl
@@ -57,7 +58,7 @@ def run_manual(app_cli: AppCli, settings: ClientSettings, manual_factory: Manual
         terminal: Terminal = (
             PromptTerminal(app_cli.application, app_cli.completions, lambda: format_toolbar(app_cli, pool, cluster))
             if is_tty
-            else PipeTerminal(reactor, sys.stdin)
+            else PipeTerminal(reactor, sys.stdin.buffer)
         )
         factory: ManualModeFactory = Repl if manual_factory is None else manual_factory
         manual_mode = factory(app_cli, pool, terminal, make_console(), make_console(stderr=True), is_json=is_json)
@@ -65,7 +66,11 @@ def run_manual(app_cli: AppCli, settings: ClientSettings, manual_factory: Manual
             pool, manual_mode.show_connection_notice, verbose=settings.is_verbose, show_attempts=manual_factory is None
         )
         try:
-            return await manual_mode.run()
+            exit_code = await manual_mode.run()
+            if isinstance(terminal, PipeTerminal) and terminal.error is not None:
+                print(f"{terminal.error}; stopped reading", file=sys.stderr)
+                return max(exit_code, EXIT_USAGE)
+            return exit_code
         except OutputError as error:
             return report_output_error(error, "stopped: the last result")
         finally:

@@ -6,7 +6,7 @@ from rich.console import Console
 from rich.text import Text
 
 from paxos_twisted.apps.cli import BUILTIN_COMMANDS, AppCli, InputError
-from paxos_twisted_client.cli.arguments import UnknownOptionError, parse_prompt_tokens
+from paxos_twisted_client.cli.arguments import parse_prompt_tokens
 from paxos_twisted_client.cli.command_parser import COMMAND_FIELD, CommandBuilder
 from paxos_twisted_client.cli.outcomes import (
     EXIT_OK,
@@ -17,7 +17,7 @@ from paxos_twisted_client.cli.outcomes import (
 )
 from paxos_twisted_client.cli.reactor import execute
 from paxos_twisted_client.cli.statistics import summarize
-from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, print_line
+from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, is_comment, print_line
 from paxos_twisted_client.core.connection import NS_PER_S
 from paxos_twisted_client.core.executor import RequestExecutor
 from paxos_twisted_client.core.pool import Pool
@@ -28,7 +28,7 @@ RTT_SAMPLES_MAX = 100_000
 
 
 class Repl:
-    """A loop that reads commands, prompts for missing arguments and prints the results."""
+    """A loop that reads commands and prints the results. On a terminal, it prompts for missing arguments."""
 
     def __init__(
         self, app_cli: AppCli, pool: Pool, terminal: Terminal, out: Console, err: Console, *, is_json: bool = False
@@ -61,15 +61,15 @@ class Repl:
             )
         while not self._has_quit:
             try:
-                line = await self._terminal.read_command()
-                if line is None:
+                text = await self._terminal.read_command()
+                if text is None:
                     break
-                await self._handle_line(parse_prompt_tokens(self._app_cli.split(line)))
+                # Text that is pasted into a terminal arrives in one piece, however many commands it has.
+                for line in [line for line in text.split("\n") if line.strip()] or [""]:
+                    if not (self._has_quit or is_comment(line)):
+                        await self._handle_line(line)
             except PromptCanceledError:
                 continue
-            except UnknownOptionError as error:
-                self._exit_code = max(self._exit_code, EXIT_USAGE)
-                self._show_error(str(error))
             except InputError as error:
                 self._show_error(str(error))
         return EXIT_OK if interactive else self._exit_code
@@ -77,9 +77,12 @@ class Repl:
     def show_connection_notice(self, text: str) -> None:
         self._terminal.print_above_prompt(lambda: print_line(self._err, Text(f"  {text}", style="dim")))
 
-    async def _handle_line(self, tokens: list[str]) -> None:
+    async def _handle_line(self, line: str) -> None:
+        tokens = parse_prompt_tokens(self._app_cli.split(line))
         if not (tokens and self._run_builtin(tokens[0])):
             builder = CommandBuilder.from_tokens(self._app_cli, tokens)
+            if not self._terminal.is_interactive:
+                builder.check_complete()
             if await self._prompt_for_missing(builder):
                 await self._execute(builder)
 
@@ -109,12 +112,8 @@ class Repl:
             try:
                 builder.fill(field, text)
             except InputError as error:
-                # A script's next line is not a request for help, unless it is in the place of a command.
-                if (self._terminal.is_interactive or field == COMMAND_FIELD) and self._run_builtin(text.strip()):
-                    continue
-                self._show_error(str(error))
-                if not self._terminal.is_interactive:
-                    return False
+                if not self._run_builtin(text.strip()):
+                    self._show_error(str(error))
         return not self._has_quit
 
     async def _execute(self, builder: CommandBuilder) -> None:
@@ -134,7 +133,7 @@ class Repl:
             if self._terminal.is_interactive:
                 separator = "\n" if "\n" in output.plain else "  "  # Put the time on its own line after a listing.
                 output.append(f"{separator}({rtt_ns / NS_PER_S * 1000:.1f} ms)", style="dim")
-            self._out.print(output, soft_wrap=True)
+            print_line(self._out, output, wrap=False)
             if note := self._app_cli.format_note(request.op, request.result):
                 print_line(self._err, Text(note, style="dim"))
         else:
@@ -142,8 +141,8 @@ class Repl:
             print_line(self._err, Text(format_outcome(self._app_cli, request), style=style))
 
     def _show_error(self, text: str) -> None:
-        self._exit_code = max(self._exit_code, 1)
-        print_line(self._err, Text(text, style="red"))
+        self._exit_code = max(self._exit_code, EXIT_USAGE)
+        print_line(self._err, Text(self._terminal.locate(text), style="red"))
 
     def _print_help(self) -> None:
         lines = [(command.usage, command.short_help) for command in self._app_cli.commands] + list(
@@ -151,20 +150,20 @@ class Repl:
         )
         width = max(len(usage) for usage, _ in lines)
         for usage, help_text in lines:
-            self._out.print(Text.assemble("  ", (usage.ljust(width), "bold"), f"  {help_text}"))
+            print_line(self._out, Text.assemble("  ", (usage.ljust(width), "bold"), f"  {help_text}"))
         if self._app_cli.hints:
-            self._out.print(Text(f"  {self._app_cli.hints}", style="dim"))
+            print_line(self._out, Text(f"  {self._app_cli.hints}", style="dim"))
 
     def _print_status(self) -> None:
         pool = self._pool
-        self._out.print(f"  {pool.leader or 'not connected'}", highlight=False)
+        print_line(self._out, Text(f"  {pool.leader or 'not connected'}"))
         reconnects_by_cause = {cause.replace("_", " "): count for cause, count in pool.reconnects.items() if count}
         reconnects = ", ".join(f"{cause} {count}" for cause, count in reconnects_by_cause.items()) or "none"
-        self._out.print(f"  reconnects: {reconnects}", highlight=False)
+        print_line(self._out, Text(f"  reconnects: {reconnects}"))
         if self._rtts_ns:
             summary = summarize(self._rtts_ns)
-            self._out.print(
+            text = (
                 f"  {summary.count} {self._app_cli.unit}s completed, round trip "
-                f"median {summary.median / 1e6:.2f} ms, max {summary.maximum / 1e6:.1f} ms",
-                highlight=False,
+                f"median {summary.median / 1e6:.2f} ms, max {summary.maximum / 1e6:.1f} ms"
             )
+            print_line(self._out, Text(text))

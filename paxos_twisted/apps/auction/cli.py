@@ -41,6 +41,7 @@ from paxos_twisted.common.names import is_valid_name
 from paxos_twisted.common.parsing import parse_duration
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.time_format import format_time
+from paxos_twisted.common.words import format_command
 
 INTEGER_MAX: Final = 2**63 - 1
 """The largest integer in the wire format. The state machine enforces its own, lower limit."""
@@ -239,7 +240,7 @@ class AuctionCli(AppCli):
     def format_note(self, op: AuctionOp, result: AuctionResult) -> str:
         """Return the command for the next page of a truncated listing."""
         if isinstance(result, AuctionList) and not result.is_last_page:
-            return f"next page: auctions {result.auctions[-1].name}"
+            return f"next page: {format_command('auctions', [result.auctions[-1].name])}"
         return ""
 
     # Options

@@ -31,6 +31,7 @@ from paxos_twisted.apps.reserved import TEST_PREFIX
 from paxos_twisted.common.names import is_valid_name
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.time_format import format_time, format_time_of_day
+from paxos_twisted.common.words import format_command
 
 DEFAULT_ROOM: Final = "hall"
 
@@ -48,6 +49,7 @@ SLASH_COMMANDS: Final = {
     "/rooms": "list the rooms",
     "/who": "list recent authors in this room",
     "/history": "show older messages: /history 100",
+    "/say": "post a line that looks like a command: /say /tmp is full",
     "/status": "show the connection",
     "/help": "list the commands",
     "/quit": "exit (or press Ctrl-D)",
@@ -65,6 +67,10 @@ def _parse_room(text: str) -> str:
 def _parse_body(text: str) -> str:
     if not 0 < len(text) <= CHAT_BODY_CHARACTERS_MAX:
         raise ValueError(f"must have 1 to {CHAT_BODY_CHARACTERS_MAX} characters, got {len(text)}")
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        raise ValueError("must be valid UTF-8") from None
     return text
 
 
@@ -190,13 +196,12 @@ class ChatCli(AppCli):
         if isinstance(result, Page):
             next_position = result.first + len(result.messages)
             if next_position < result.end:
-                return (
-                    f"next page: history {escape_control_chars(get_room(op))} {CHAT_PAGE_MESSAGES_MAX} {next_position}"
-                )
+                arguments = [get_room(op), str(CHAT_PAGE_MESSAGES_MAX), str(next_position)]
+                return f"next page: {format_command('history', arguments)}"
             if result.oldest:
                 return f"the first {result.oldest} messages in this room are no longer retained"
         if isinstance(result, RoomList) and not result.is_last_page:
-            return f"next page: rooms {escape_control_chars(result.rooms[-1].name)}"
+            return f"next page: {format_command('rooms', [result.rooms[-1].name])}"
         return ""
 
     def add_command_options(self, command: Function) -> Function:

@@ -1,15 +1,13 @@
 """Commands, output formatting and benchmark options for `kvclient`."""
 
 import re
-import shlex
 from collections.abc import Mapping
 from typing import Any, Final
 
 import click
 
-from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, Function, InputError
+from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, Function
 from paxos_twisted.apps.kv.error_messages import format_kv_error
-from paxos_twisted.apps.kv.json import format_bytes
 from paxos_twisted.apps.kv.limits import (
     KV_COUNTER_MAX,
     KV_COUNTER_MIN,
@@ -35,6 +33,7 @@ from paxos_twisted.apps.kv.state_machine import (
 )
 from paxos_twisted.apps.kv.workload import BENCH_KEYS_MAX, DISTRIBUTIONS, KINDS, UNIFORM, ZIPF, KvWorkload
 from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.words import format_command, format_text
 
 
 def _parse_key(text: str) -> str:
@@ -63,6 +62,10 @@ def _parse_amount(text: str) -> int:
 
 def _make_create(key: str, value: bytes) -> CompareAndSet:
     return CompareAndSet(key, None, value)
+
+
+def _format_page(page: Page) -> str:
+    return "".join(f"{format_text(key)}\t{format_text(value)}\n" for key, value in page.pairs)
 
 
 KEY: Final = CliArgument("key", "key", _parse_key)
@@ -154,13 +157,6 @@ class KvCli(AppCli):
         ),
     )
 
-    def split(self, line: str) -> list[str]:
-        """Split a line using shell quoting rules."""
-        try:
-            return shlex.split(line)
-        except ValueError:
-            raise InputError("unclosed quote or trailing backslash") from None
-
     def succeeded(self, op: KvOp, result: KvResult) -> bool:
         """Return whether `op` succeeded. Getting a missing key fails, but deleting one succeeds."""
         return not (
@@ -174,7 +170,7 @@ class KvCli(AppCli):
         match result:
             case Value(value):
                 assert isinstance(op, Get)
-                return f"{escape_control_chars(op.key)} does not exist" if value is None else format_bytes(value)
+                return f"{format_text(op.key)} does not exist" if value is None else format_text(value)
             case Incremented(total):
                 return str(total)
             case Deleted(existed):
@@ -188,12 +184,9 @@ class KvCli(AppCli):
                     if existed
                     else "does not exist"
                 )
-                return f"not applied: {escape_control_chars(op.key)} {reason}"
-            case Page(pairs):
-                return (
-                    "\n".join(f"{escape_control_chars(key)}\t{format_bytes(value)}" for key, value in pairs)
-                    or "no matching keys"
-                )
+                return f"not applied: {format_text(op.key)} {reason}"
+            case Page():
+                return _format_page(result).removesuffix("\n") or "no matching keys"
             case InvalidArgument():
                 return f"rejected: {escape_control_chars(format_kv_error(op, result))}"
         return "done"
@@ -202,7 +195,7 @@ class KvCli(AppCli):
         """Return the command for the next page of a truncated listing."""
         if isinstance(op, List) and isinstance(result, Page) and result.more:
             args = [op.prefix, result.pairs[-1][0], *([] if op.limit == KV_PAGE_KEYS_MAX else [str(op.limit)])]
-            return f"next page: list {escape_control_chars(shlex.join(args))}"
+            return f"next page: {format_command('list', args)}"
         return ""
 
     def format_raw(self, op: KvOp, result: KvResult) -> bytes | None:
@@ -210,9 +203,7 @@ class KvCli(AppCli):
         if isinstance(result, Value):
             return result.value
         if isinstance(result, Page):
-            return "".join(
-                f"{escape_control_chars(key)}\t{format_bytes(value)}\n" for key, value in result.pairs
-            ).encode()
+            return _format_page(result).encode()
         return None
 
     def add_bench_options(self, command: Function) -> Function:

@@ -484,7 +484,7 @@ def test_open_loop(server: ServerProcess, tmp_path: Path) -> None:
 
 
 def test_piped_commands(server: ServerProcess, tmp_path: Path) -> None:
-    lines = "# comment\ndeposit 17 100\n\nwithdraw\n17\n30\nb 17\n17\nbalance\n"
+    lines = "# comment\ndeposit 17 100\n\nwithdraw 17 30\nb 17\nbalance 17\n"
     result = run(tmp_path, stdin=lines, PAXOS_ENDPOINTS=server.endpoints())
     assert (result.returncode, result.stderr) == (0, "")
     assert result.stdout.splitlines() == [
@@ -501,28 +501,33 @@ def test_piped_commands_with_errors(server: ServerProcess, tmp_path: Path) -> No
         stdin="deposit 17 100\nwithdraw 17 101\nfrobnicate\nquit\ndeposit 1 1\n",
         PAXOS_ENDPOINTS=server.endpoints(),
     )
-    assert result.returncode == 1
+    assert result.returncode == 2
     assert result.stdout == "account 17: balance 100\n"
     assert result.stderr.splitlines() == [
         "rejected: insufficient funds: account 17 has 100, requested 101",
-        "unknown command 'frobnicate'; expected one of balance, deposit, withdraw, transfer, status, help, quit",
+        "<stdin>:3: unknown command 'frobnicate'; "
+        "expected one of balance, deposit, withdraw, transfer, status, help, quit",
     ]
 
 
-def test_builtin_commands_answer_the_transaction_question(server: ServerProcess, tmp_path: Path) -> None:
-    result = run(tmp_path, stdin="17\nhelp\nbalance\n18\nquit\nbalance 19\n", PAXOS_ENDPOINTS=server.endpoints())
-    assert (result.returncode, result.stderr) == (0, "")
+def test_piped_lines_do_not_answer_prompts(server: ServerProcess, tmp_path: Path) -> None:
+    result = run(tmp_path, stdin="deposit 17\n100\nhelp\nbalance 17\n", PAXOS_ENDPOINTS=server.endpoints())
+    assert result.returncode == 2
+    assert result.stderr.splitlines() == [
+        "<stdin>:1: missing argument AMOUNT; usage: deposit ACCOUNT AMOUNT",
+        "<stdin>:2: missing command; write each transaction on one line: deposit 17 100",
+    ]
     assert "transfer ACCOUNT TO AMOUNT" in result.stdout
     assert result.stdout.endswith("account 17: balance 0\n")
 
 
-def test_invalid_utf8_affects_only_its_line(server: ServerProcess, tmp_path: Path) -> None:
-    lines = "deposit \\xff 1\\ndeposit 17 1\\n"
+def test_invalid_utf8_ends_the_input(server: ServerProcess, tmp_path: Path) -> None:
+    lines = "deposit 17 1\\ndeposit \\xff 1\\ndeposit 17 1\\n"
     result = run_in_bash(
         tmp_path, f"printf '{lines}' | PYTHONIOENCODING=utf-8 bankclient --endpoints {server.endpoints()}"
     )
-    assert (result.returncode, result.stdout) == (1, "account 17: balance 1\n")
-    assert "is not an integer" in result.stderr
+    assert (result.returncode, result.stdout) == (2, "account 17: balance 1\n")
+    assert "<stdin>:2: not UTF-8 text" in result.stderr
 
 
 def test_commands_from_file_with_json_output(server: ServerProcess, tmp_path: Path) -> None:

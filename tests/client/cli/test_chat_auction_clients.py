@@ -115,6 +115,7 @@ def test_notes_describe_pagination_and_eviction() -> None:
     assert app_cli.format_note(History("hall"), page) == "next page: history hall 100 6"
     assert "first 5 messages" in app_cli.format_note(History("hall"), Page(8, (MESSAGE,), 5, 9))
     assert app_cli.format_note(Rooms(), RoomList((RoomSummary("a", 0, 1, 0),), False)) == "next page: rooms a"
+    assert app_cli.format_note(History("my room"), page) == "next page: history 'my room' 100 6"
 
 
 def test_workload_is_reproducible_except_for_ids() -> None:
@@ -368,7 +369,8 @@ def test_name_option_overrides_environment(
 )
 def test_long_lines_wrap_only_on_terminal(is_terminal: bool, lines: list[str]) -> None:
     out = io.StringIO()
-    print_line(Console(file=out, width=14, force_terminal=is_terminal), Text("is Barbara there today"))
+    out.isatty = lambda: is_terminal  # type: ignore[method-assign]
+    print_line(Console(file=out, width=14, force_terminal=True), Text("is Barbara there today"))
     assert [line.rstrip() for line in out.getvalue().splitlines()] == lines
 
 

@@ -100,7 +100,7 @@ def test_invalid_command_is_rejected(line: str, message: str) -> None:
     ("op", "result", "output", "succeeded"),
     [
         (Get("a"), Value(b"1"), "1", True),
-        (Get("a"), Value(b"\x00"), "\\u0000", True),
+        (Get("a"), Value(b"\x00"), "$'\\x00'", True),
         (Get("a"), Value(None), "a does not exist", False),
         (Put("a", b""), Stored(), "done", True),
         (Delete("a"), Deleted(True), "deleted", True),
