@@ -140,6 +140,14 @@ def check_limits(
     # A client suffers from a wait whether or not it contains the election. If only the outage had a limit, a new leader
     # could pass by answering one request and then stalling.
     longer_wait_ms = max((wait.duration_ms for wait in scenario.longer_waits), default=0.0)
+    unchecked = []
+    if scenario.faults and not scenario.worst_ms:  # An outage of 0 ms would pass every limit.
+        text = "not measured, because no client was waiting for a reply"
+        unchecked.append(CheckResult("longest outage", Verdict.SKIPPED, text, is_timing=True))
+        median_ms = worst_ms = None
+    elif scenario.faults and worst_ms is None:
+        text = f"{scenario.worst_ms:.0f} ms, not checked, because this fault has no limit"
+        unchecked.append(CheckResult("longest outage", Verdict.SKIPPED, text, is_timing=True))
     median_note = " (including longer waits)" if longer_wait_ms else ""
     observed = (
         ("median outage", scenario.median_wait_ms, median_ms, " ms", median_note),
@@ -148,10 +156,6 @@ def check_limits(
         ("outage at healing", max(heal_gaps_ms, default=0), healing_ms, " ms", ""),
         ("leader changes", leader_changes, changes, "", ""),
     )
-    unchecked = []
-    if scenario.faults and worst_ms is None:
-        text = f"{scenario.worst_ms:.0f} ms, not checked, because this fault has no limit"
-        unchecked.append(CheckResult("longest outage", Verdict.SKIPPED, text, is_timing=True))
     return unchecked + [
         CheckResult(
             name,

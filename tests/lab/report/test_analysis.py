@@ -138,6 +138,12 @@ def test_longer_wait_has_the_limit_of_the_outage(limit_ms: int, verdict: str) ->
     assert scenario.timing_text == verdict
 
 
+def test_outage_that_no_client_measured_is_not_within_its_limit() -> None:
+    scenario = run_analysis([[]], elect(50), [kill()])
+    checks = check_limits(scenario, 100, 300, None)
+    assert [(check.name, check.verdict.value) for check in checks] == [("longest outage", "skipped")]
+
+
 @pytest.mark.parametrize(("stall_ms", "verdict"), [(90, "ok"), (278, "over limit")])
 def test_median_limit_covers_a_stall_after_the_first_reply(stall_ms: int, verdict: str) -> None:
     scenario = run_analysis([[(18, 52), (52, 52 + stall_ms)]], elect(50), [kill()])
