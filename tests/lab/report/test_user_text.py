@@ -60,7 +60,8 @@ def test_plot_label_is_not_a_formula():
     scenario = ScenarioResult("run", "A run")
     scenario.plot_data.replies = [ReplySample(0.0, 1.0, "1"), ReplySample(1.0, 2.0, "1")]
     scenario.plot_data.annotations = [Annotation(0.5, "pay $5 or $\\x <b>", False)]
-    assert "pay $5 or $\\x &lt;b&gt;" in plot_latency(scenario)
+    drawn = re.sub("<!--.*?-->", "", plot_latency(scenario))  # A comment repeats the source of a formula.
+    assert "pay $5 or $\\x &lt;b&gt;" in drawn
 
 
 def test_unwritable_directory_is_named(tmp_path):
