@@ -129,6 +129,6 @@ def _make_text_stream(file: _StdoutFile, original: TextIO | None) -> TextIO:
     return _SanitizingWriter(
         io.BufferedWriter(file),
         encoding=original.encoding,
-        errors="replace" if original.errors == "strict" else original.errors,
+        errors="replace" if original.errors in ("strict", "surrogateescape") else original.errors,
         line_buffering=original.line_buffering or original.write_through,
     )

@@ -58,7 +58,7 @@ def run_manual(app_cli: AppCli, settings: ClientSettings, manual_factory: Manual
         terminal: Terminal = (
             PromptTerminal(app_cli.application, app_cli.completions, lambda: format_toolbar(app_cli, pool, cluster))
             if is_tty
-            else PipeTerminal(reactor, sys.stdin.buffer)
+            else PipeTerminal(reactor, sys.stdin)
         )
         factory: ManualModeFactory = Repl if manual_factory is None else manual_factory
         manual_mode = factory(app_cli, pool, terminal, make_console(), make_console(stderr=True), is_json=is_json)

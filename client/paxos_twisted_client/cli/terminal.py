@@ -5,7 +5,7 @@ import queue
 import sys
 import threading
 from collections.abc import Callable, Iterable
-from typing import IO, Any, Final, Protocol
+from typing import Any, Final, Protocol, TextIO
 
 from prompt_toolkit import PromptSession
 from prompt_toolkit.application import get_app_or_none, run_in_terminal
@@ -74,11 +74,13 @@ class PipeTerminal:
 
     is_interactive = False
 
-    def __init__(self, reactor: Any, stream: IO[bytes]) -> None:
+    def __init__(self, reactor: Any, file: TextIO) -> None:
         self.error: InputError | None = None
         """The reason why the input has ended early, if it is unreadable, is not text or has an overlong line."""
         self._reactor = reactor
-        self._lines = decode_lines(stream, _STDIN_NAME, LINE_CHARS_MAX)
+        # Without this reference, Python closes the file at exit, and aborts if the thread is still reading from it.
+        self._file = file
+        self._lines = decode_lines(file.buffer, _STDIN_NAME, LINE_CHARS_MAX)
         self._line_number = 0
         self._read_requests: queue.SimpleQueue[Deferred[str | None]] = queue.SimpleQueue()
         # Use a daemon thread, so that a blocked read does not prevent the process from exiting.

@@ -4,6 +4,7 @@ import itertools
 import json
 import os
 import shlex
+import signal
 import subprocess
 from collections.abc import Iterator
 from typing import Any
@@ -159,6 +160,22 @@ def test_endless_line_is_refused(kv: Client) -> None:
     result = subprocess.run(["sh", "-c", script], capture_output=True, timeout=TIMEOUT_S, env=kv.env, check=False)
     assert (result.returncode, result.stdout) == (2, b"done\n")
     assert b"<stdin>:2: line exceeds the limit of 1048576 characters; stopped reading" in result.stderr
+
+
+def test_client_that_waits_for_a_line_can_be_interrupted(kv: Client) -> None:
+    pipe = subprocess.PIPE
+    with subprocess.Popen(kv.argv, stdin=pipe, stdout=pipe, env=kv.env, bufsize=0) as process:
+        assert process.stdin is not None and process.stdout is not None
+        process.stdin.write(b"put waiting 1\n")
+        assert process.stdout.readline() == b"done\n"
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(TIMEOUT_S) == 130
+
+
+def test_input_is_utf8_in_any_locale(kv: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(kv, "env", kv.env | {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"})
+    kv.run(stdin="put drink caf\u00e9\nget drink\n")
+    assert kv.run("get", "drink").stdout == "caf\u00e9".encode()
 
 
 def test_next_page_command_can_be_passed_back(kv: Client) -> None:

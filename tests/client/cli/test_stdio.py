@@ -13,6 +13,7 @@ pytestmark = pytest.mark.integration
 
 PROGRAMS = ("bankclient", "kvclient", "chatclient", "auctionclient")
 UNREACHABLE_CLUSTER = "--endpoints 127.0.0.1:1 --plaintext"
+CLOSED_STDIN_MESSAGE = "<stdin>: cannot be read: Bad file descriptor; stopped reading\n"
 DISK_FULL_MESSAGE = "the output could not be written: No space left on device\n"
 
 
@@ -47,8 +48,8 @@ def test_help_output_error_is_reported(program: str, tmp_path: Path) -> None:
         pytest.param("bankclient --help | true", 5, "", id="broken pipe"),
         pytest.param("bankclient --nonsense 2>&-", 2, "", id="closed stderr"),
         pytest.param("bankclient --nonsense 2>/dev/full", 2, "", id="full stderr"),
-        pytest.param(f"bankclient {UNREACHABLE_CLUSTER} <&-", 0, "", id="closed stdin in the REPL"),
-        pytest.param(f"chatclient {UNREACHABLE_CLUSTER} <&-", 0, "", id="closed stdin in the chat"),
+        pytest.param(f"bankclient {UNREACHABLE_CLUSTER} <&-", 2, CLOSED_STDIN_MESSAGE, id="closed stdin in the REPL"),
+        pytest.param(f"chatclient {UNREACHABLE_CLUSTER} <&-", 2, CLOSED_STDIN_MESSAGE, id="closed stdin in the chat"),
     ],
 )
 def test_closed_or_full_stream(line: str, code: int, err: str, tmp_path: Path) -> None:
