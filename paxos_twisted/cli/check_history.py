@@ -66,17 +66,30 @@ def detect_model(op: bytes) -> str:
     """
     complaints = []
     for name, app in APPLICATIONS.items():
-        try:
-            app.make_model().decode_op(op)
-        except msgspec.DecodeError as error:
-            if not str(error).startswith("unknown"):  # The kind of operation may exist, but a field is wrong.
-                complaints.append(f" ({name}: {error})")
-        else:
+        model = app.make_model()
+        if not (problem := _find_problem(model, op)):
             return name
+        # Complaints about fields are misleading if they come from a model that lacks this kind of operation.
+        if not any(_find_problem(model, text).startswith("unknown") for text in (op, _strip_fields(op))):
+            complaints.append(f" ({name}: {problem})")
     raise HistoryError(
         f"no model recognizes the operation {op.decode()[:200]}{''.join(complaints)}; "
         f"tried {', '.join(APPLICATIONS)}. For a custom application, pass --model FILE.py"
     )
+
+
+def _find_problem(model: CheckerModel[Any, Any], op: bytes) -> str:
+    try:
+        model.decode_op(op)
+    except msgspec.DecodeError as error:
+        return str(error)
+    return ""
+
+
+def _strip_fields(op: bytes) -> bytes:
+    """Return the operation with nothing but its kind."""
+    fields = msgspec.json.decode(op)
+    return msgspec.json.encode({"kind": fields.get("kind")}) if isinstance(fields, dict) else op
 
 
 def check_loaded_history(

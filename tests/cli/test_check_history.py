@@ -168,6 +168,11 @@ def test_unknown_operation_does_not_default_to_bank() -> None:
         detect_model(b'{"kind":"fly","name":"visits"}')
 
 
+def test_misspelled_kind_is_not_blamed_on_the_fields() -> None:
+    with pytest.raises(HistoryError, match=r'"amount":5}; tried'):
+        detect_model(b'{"kind":"deposti","account":1,"amount":5}')
+
+
 def test_wrong_field_type_is_reported() -> None:
     with pytest.raises(HistoryError, match=r"\(kv: Expected `str.*`, got `int` - at `\$.value`\)"):
         detect_model(b'{"kind":"put","key":"x","value":1}')
