@@ -23,7 +23,7 @@ from benchmarks.results import Results
 from benchmarks.runner import Runner
 from benchmarks.sections.registry import SECTIONS
 from paxos_twisted.common.console import make_console
-from paxos_twisted.common.text_input import InputError, read_text
+from paxos_twisted.common.text_input import FileError, read_text
 from paxos_twisted.common.user_path import UserPath
 
 RESULTS_BYTES_MAX = 64 << 20
@@ -141,7 +141,7 @@ def _read_results(directory: Path) -> dict[str, Results]:
         if (path := directory / f"{name}.json").exists():
             try:
                 sections[name] = msgspec.json.decode(read_text(path, RESULTS_BYTES_MAX), type=Results)
-            except InputError as error:
+            except FileError as error:
                 raise click.ClickException(str(error)) from error
             except msgspec.DecodeError as error:
                 raise click.ClickException(f"cannot read {path}: {error}") from error

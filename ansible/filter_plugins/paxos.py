@@ -790,7 +790,7 @@ def _value_problem(name: str, value: Any, option: Mapping[str, Any]) -> str:
     choices = option.get("choices")
     if name in QUANTITIES:
         pattern, example = QUANTITIES[name]
-        is_valid = not isinstance(value, bool) and re.fullmatch(pattern, str(value))
+        is_valid = not isinstance(value, bool) and bool(re.fullmatch(pattern, str(value)))
         return "" if is_valid else f"{name} is {value!r}; it must be written like {example}"
     if not choices and (problem := _conversion_problem(name, value, option)):
         return problem

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from paxos_twisted.apps.registry import APPLICATIONS, App, find_application
 from paxos_twisted.common.address import Address, parse_address, parse_tunnel
 from paxos_twisted.common.sanitize import quote_value
-from paxos_twisted.common.text_input import InputError
+from paxos_twisted.common.text_input import FileError
 from paxos_twisted.config.source import REQUIRED_KEYS, ConfigSource, find_base_dir, read_source
 from paxos_twisted.security.identity import CERT_DIR_NAME
 from paxos_twisted_client.limits import ADDRESSES_MAX
@@ -47,12 +47,12 @@ def make_target(source: ConfigSource, first_node: int | None = None, app: App | 
         app: The application, or None to load the one that the file names.
 
     Raises:
-        InputError: A required key is missing or invalid, or `first_node` is not listed.
+        FileError: A required key is missing or invalid, or `first_node` is not listed.
     """
     content = source.content
     base_dir = find_base_dir(source.name)
     if missing := [key for key in REQUIRED_KEYS if key not in content and (key != "application" or app is None)]:
-        raise InputError(source.name, None, f"not a complete cluster configuration; it lacks {' and '.join(missing)}")
+        raise FileError(source.name, None, f"not a complete cluster configuration; it lacks {' and '.join(missing)}")
     cluster = content["cluster"]
     if not isinstance(cluster, str) or not cluster:
         raise source.error(("cluster",), f"expected a name, found {quote_value(cluster)}")
@@ -107,7 +107,7 @@ def _get_addresses(source: ConfigSource, first_node: int | None) -> tuple[Addres
     if first_node is not None:
         if first_node not in ids:
             choices = ", ".join(map(str, ids))
-            raise InputError(source.name, None, f"there is no node {first_node}; expected one of {choices}")
+            raise FileError(source.name, None, f"there is no node {first_node}; expected one of {choices}")
         addresses.insert(0, addresses.pop(ids.index(first_node)))
     return tuple(addresses)
 

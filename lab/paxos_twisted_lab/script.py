@@ -52,7 +52,7 @@ def read_script(path: Path) -> Script:
     """Read a Python file.
 
     Raises:
-        InputError: The file is unreadable, is not text, or is larger than `SCRIPT_BYTES_MAX`.
+        FileError: The file is unreadable, is not text, or is larger than `SCRIPT_BYTES_MAX`.
     """
     # The compiler opens the named file again to quote a syntax error, which would wait forever on a named pipe.
     filename = str(path) if path.is_file() else f"<{path}>"

@@ -7,30 +7,30 @@ from contextlib import contextmanager
 from itertools import compress
 from pathlib import Path
 
-from paxos_twisted.common.text_input import InputError
+from paxos_twisted.common.text_input import FileError
 
 
 @contextmanager
 def report_load_errors(source: str) -> Iterator[None]:
-    """Convert an exception into an `InputError` that names the application's file and line, or else `source`."""
+    """Convert an exception into an `FileError` that names the application's file and line, or else `source`."""
     try:
         yield
-    except InputError:
+    except FileError:
         raise
     except Exception as error:
         raise describe_load_error(error, source) from error
 
 
-def describe_load_error(error: Exception, source: str) -> InputError:
+def describe_load_error(error: Exception, source: str) -> FileError:
     """Return the error that `report_load_errors` raises for `error`."""
     file, line = _locate(error) or (source, None)
     text = str(error.msg if isinstance(error, SyntaxError) else error)
     if isinstance(error, SyntaxError | ValueError) and "null bytes" in text:  # Python's complaint about UTF-16.
         subject = "" if line is None else "the module that this line imports is "
-        return InputError(file, line, f"{subject}not UTF-8 text; save the file with the encoding UTF-8")
+        return FileError(file, line, f"{subject}not UTF-8 text; save the file with the encoding UTF-8")
     if isinstance(error, SyntaxError) and error.filename and Path(error.filename).is_file():
         file, line = error.filename, error.lineno or None
-    return InputError(file, line, " ".join(f"{type(error).__name__}: {text}".split()).removesuffix(":"))
+    return FileError(file, line, " ".join(f"{type(error).__name__}: {text}".split()).removesuffix(":"))
 
 
 def _locate(error: Exception) -> tuple[str, int] | None:

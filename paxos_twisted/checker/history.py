@@ -24,7 +24,7 @@ from paxos_twisted.apps.model import CheckerModel, Op, Operation, Outcome, Resul
 from paxos_twisted.checker.event_line import LINE_CHARS_MAX, EventLine, TruncatedEventError, parse_event
 from paxos_twisted.checker.event_line import HistoryError as HistoryError  # noqa: PLC0414 - raised by this module too
 from paxos_twisted.common.history_marks import mark_first, mark_last
-from paxos_twisted.common.text_input import InputError, decode_lines, open_input
+from paxos_twisted.common.text_input import FileError, decode_lines, open_input
 
 OPERATIONS_MAX = 5_000_000
 """Maximum number of operations in a history. Each takes about 1 KB of memory."""
@@ -186,7 +186,7 @@ def read_history(
     try:
         for path in paths:
             reader.read_file(path)
-    except InputError as error:
+    except FileError as error:
         raise HistoryError(str(error)) from error
     return reader.history
 
@@ -244,7 +244,7 @@ class _HistoryReader(Generic[Op, Result]):
                 # A killed writer leaves the beginning of a valid line. Any other error is a mistake in the file.
                 is_torn = isinstance(error, TruncatedEventError) and not line.endswith("\n")
                 if not is_torn:
-                    raise InputError(name, number, str(error)) from error
+                    raise FileError(name, number, str(error)) from error
                 history.warnings.append(f"{name}:{number}: skipped truncated last line")
                 break
             event_count += 1
@@ -263,11 +263,11 @@ class _HistoryReader(Generic[Op, Result]):
         too_large = f"the history exceeds the limit of {self._memory_mib} MiB of memory; raise --max-memory"
         with open_input(path) as file:
             if os.fstat(file.fileno()).st_size > self._free_bytes:  # A pipe reveals its size only as it is read.
-                raise InputError(path, None, too_large)
+                raise FileError(path, None, too_large)
             for number, line in decode_lines(file, path, LINE_CHARS_MAX, may_be_torn=True):
                 self._free_bytes -= LINE_OVERHEAD_BYTES + (len(line) if line.isascii() else len(line.encode()))
                 if self._free_bytes < OPERATION_OVERHEAD_BYTES * len(self.history.operations):
-                    raise InputError(path, number, too_large)
+                    raise FileError(path, number, too_large)
                 if not line.isspace():
                     yield number, line
 

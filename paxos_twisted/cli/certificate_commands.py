@@ -14,7 +14,7 @@ from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config
 from paxos_twisted.security.identity import CA_NAME, IdentityError, locate_credentials
 
-ANSIBLE_MARK: Final = b"written by ansible/deploy.yml"
+ANSIBLE_MARK: Final = "written by ansible/deploy.yml"
 """Part of the first line of every configuration that the playbooks write."""
 
 
@@ -88,7 +88,7 @@ def _issue(options: GlobalOptions, users: tuple[str, ...], *, reissue: bool = Fa
 
 
 def _is_managed_by_ansible(config: Config) -> bool:
-    return config.path.is_file() and ANSIBLE_MARK in config.path.read_bytes().partition(b"\n")[0]
+    return ANSIBLE_MARK in config.text.partition("\n")[0]
 
 
 def _print_certificates(options: GlobalOptions) -> None:

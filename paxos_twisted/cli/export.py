@@ -49,7 +49,7 @@ from paxos_twisted.cli.revocations import Revocation, apply_revocation, list_rev
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.principal import NODE, OPERATOR
-from paxos_twisted.common.text_input import InputError, decode_lines
+from paxos_twisted.common.text_input import FileError, decode_lines
 from paxos_twisted.common.types import Slot
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.config.config import Config
@@ -233,7 +233,7 @@ class _ExportReader:
                     yield number, self._read_indented_row(number, line, lines)
                 elif not line.isspace():
                     yield number, line
-        except InputError as error:
+        except FileError as error:
             may_be_cut = self.begin is not None and self._end is None
             fail(f"{error}. If the file ends in this line, export or copy it again" if may_be_cut else str(error))
 
@@ -246,10 +246,10 @@ class _ExportReader:
             # Another program's JSON document starts in the same way, and need not be read up to the limit.
             field = re.match(r'\s*"([^"]{0,60})"', line) if line_number == number + 1 else None
             if field and field[1] not in _RawRow.__struct_fields__:
-                raise InputError(self._file, line_number, f"a row of an export has no field {field[1]!r}")
+                raise FileError(self._file, line_number, f"a row of an export has no field {field[1]!r}")
             row.write(line)
             if row.tell() > ROW_CHARS_MAX:
-                raise InputError(self._file, number, f"row exceeds the limit of {ROW_CHARS_MAX} characters")
+                raise FileError(self._file, number, f"row exceeds the limit of {ROW_CHARS_MAX} characters")
             if line.rstrip() == last_line:
                 return row.getvalue()
         return row.getvalue().rstrip()

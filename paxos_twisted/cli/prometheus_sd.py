@@ -16,7 +16,7 @@ import yaml
 from paxos_twisted.admin.admin_client import MemberStatus, NodeError
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options
 from paxos_twisted.common.output_file import NamedPath, replace_file
-from paxos_twisted.common.text_input import InputError
+from paxos_twisted.common.text_input import FileError
 from paxos_twisted.config.config import Config
 from paxos_twisted.config.yaml_loader import parse_yaml, read_yaml
 
@@ -84,7 +84,7 @@ def _read_targets(file: Path, cluster: str) -> ScrapeTargets:
         if others := {str(dict(entry["labels"]).get("cluster", cluster)) for entry in entries} - own_names:
             fail(f"{file} has the targets of cluster {min(others)}, not {cluster}; choose another file or delete it")
         return {int(entry["labels"]["node"]): str(entry["targets"][0]) for entry in entries}
-    except InputError as error:
+    except FileError as error:
         fail(f"{error}. It is not a Prometheus target file. Nothing was changed" if error.line else str(error))
     except (LookupError, TypeError, ValueError):
         fail(f"{file} is not a Prometheus target file. Nothing was changed")

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from typing import Any, Final, TextIO
 
 from paxos_twisted.common.sanitize import escape_terminal_output, redact_tokens
-from paxos_twisted.common.text_input import InputError
+from paxos_twisted.common.text_input import FileError
 
 EXIT_INVALID_INPUT: Final = 2
 """Exit code for a faulty file, which is the same as for a usage error."""
@@ -58,7 +58,7 @@ def standard_streams() -> Iterator[None]:
             sys.stdout.flush()
     except OutputError as error:
         raise SystemExit(report_output_error(error)) from None
-    except InputError as error:  # An application's components are imported wherever a program first needs them.
+    except FileError as error:  # An application's components are imported wherever a program first needs them.
         sys.stderr.write(f"{error}\n")
         raise SystemExit(EXIT_INVALID_INPUT) from None
 

@@ -16,7 +16,7 @@ _NOT_TEXT: Final = "not UTF-8 text; save the file with the encoding UTF-8"
 _TORN_CHARACTER: Final = re.compile(r"[\udcc2-\udcf4][\udc80-\udcbf]*\Z")
 
 
-class InputError(ValueError):
+class FileError(ValueError):
     """A file is unreadable or invalid. The message has the form `FILE:LINE: cause`, and is suitable for end users."""
 
     def __init__(self, name: str | os.PathLike[str], line: int | None, cause: str) -> None:
@@ -40,14 +40,14 @@ def open_input(path: str | os.PathLike[str]) -> Iterator[io.BufferedReader]:
     """Open a file for a reader that needs bytes, or must `peek` at the start to tell two formats apart.
 
     Raises:
-        InputError: The file cannot be opened.
+        FileError: The file cannot be opened.
     """
     try:
         file = expand_path(path).open("rb")
     except OSError as error:
         raise _unreadable(path, error) from error
     except ValueError as error:
-        raise InputError(repr(os.fspath(path)), None, f"cannot be read: {error}") from error  # It has a NUL byte.
+        raise FileError(repr(os.fspath(path)), None, f"cannot be read: {error}") from error  # It has a NUL byte.
     with file:
         yield file
 
@@ -56,7 +56,7 @@ def read_text(path: str | os.PathLike[str], bytes_max: int) -> str:
     """Return a whole file, with LF line ends.
 
     Raises:
-        InputError: The file is unreadable, is not text, or is larger than `bytes_max`.
+        FileError: The file is unreadable, is not text, or is larger than `bytes_max`.
     """
     return decode_text(read_bytes(path, bytes_max), path)
 
@@ -65,7 +65,7 @@ def read_bytes(path: str | os.PathLike[str], bytes_max: int) -> bytes:
     """Return a whole file for a library that does its own decoding.
 
     Raises:
-        InputError: The file is unreadable, or is larger than `bytes_max`.
+        FileError: The file is unreadable, or is larger than `bytes_max`.
     """
     with open_input(path) as file:
         try:
@@ -73,7 +73,7 @@ def read_bytes(path: str | os.PathLike[str], bytes_max: int) -> bytes:
         except OSError as error:
             raise _unreadable(path, error) from error
     if len(data) > bytes_max:
-        raise InputError(path, None, f"file exceeds the limit of {bytes_max} bytes")
+        raise FileError(path, None, f"file exceeds the limit of {bytes_max} bytes")
     return data
 
 
@@ -97,7 +97,7 @@ def decode_lines(
     writer may have been killed, that line may end inside a character, whose bytes then become U+FFFD.
 
     Raises:
-        InputError: The stream is unreadable, is not text, or has a line longer than `line_chars_max`.
+        FileError: The stream is unreadable, is not text, or has a line longer than `line_chars_max`.
     """
     # A strict decoder fails on a whole block, which hides the line and discards the valid lines before it.
     decoder = io.TextIOWrapper(stream, encoding="utf-8-sig", errors="surrogateescape")
@@ -108,9 +108,9 @@ def decode_lines(
             if may_be_torn and not line.endswith("\n"):
                 line = line[:-3] + _TORN_CHARACTER.sub(lambda match: "\ufffd" * len(match[0]), line[-3:])
             if not _is_text(line):
-                raise InputError(name, number, _NOT_TEXT)
+                raise FileError(name, number, _NOT_TEXT)
             if len(line) > line_chars_max and not line.endswith("\n"):
-                raise InputError(name, number, f"line exceeds the limit of {line_chars_max} characters")
+                raise FileError(name, number, f"line exceeds the limit of {line_chars_max} characters")
             yield number, line
     except OSError as error:
         raise _unreadable(name, error) from error
@@ -131,5 +131,5 @@ def _is_text(line: str) -> bool:
     return True
 
 
-def _unreadable(name: str | os.PathLike[str], error: OSError) -> InputError:
-    return InputError(name, None, f"cannot be read: {error.strerror or error}")
+def _unreadable(name: str | os.PathLike[str], error: OSError) -> FileError:
+    return FileError(name, None, f"cannot be read: {error.strerror or error}")

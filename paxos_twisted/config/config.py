@@ -16,7 +16,7 @@ from paxos_twisted.apps.registry import find_application
 from paxos_twisted.common.address import Address, parse_address, parse_tunnel
 from paxos_twisted.common.extras import describe_installation
 from paxos_twisted.common.sanitize import escape_control_chars
-from paxos_twisted.common.text_input import InputError
+from paxos_twisted.common.text_input import FileError
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.render import make_config
 from paxos_twisted.config.schema import (
@@ -336,7 +336,7 @@ def load(path: str | os.PathLike[str], as_path: Path | None = None) -> Config:
     """
     try:
         source = read_source(path)
-    except InputError as error:
+    except FileError as error:
         raise ConfigError([str(error)]) from error
     return _validate_source(source if as_path is None else source._replace(name=str(as_path)))
 
@@ -349,7 +349,7 @@ def parse(text: str, name: str = "cluster.yml") -> Config:
     """
     try:
         source = parse_source(text, name)
-    except InputError as error:
+    except FileError as error:
         raise ConfigError([str(error)]) from error
     return _validate_source(source)
 

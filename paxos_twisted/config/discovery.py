@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos_twisted.common.ownership import UntrustedPathError, check_not_planted, find_trusted_uids
-from paxos_twisted.common.text_input import InputError, expand_path
+from paxos_twisted.common.text_input import FileError, expand_path
 
 CONFIG_FILENAME: Final = "cluster.yml"
 
@@ -160,6 +160,6 @@ def peek_application(path: Path) -> str:
 
     try:
         application = read_source(path).content.get("application")
-    except InputError:
+    except FileError:
         return ""
     return re.split(r"[./]", application.removesuffix(".py").rstrip("/"))[-1] if isinstance(application, str) else ""

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from paxos_twisted.common.limits import CONFIG_BYTES_MAX
-from paxos_twisted.common.text_input import InputError, expand_path, read_text
+from paxos_twisted.common.text_input import FileError, expand_path, read_text
 from paxos_twisted.config.yaml_loader import KeyPath, YamlError, YamlValue, format_key_path, parse_yaml
 
 REQUIRED_KEYS: Final = ("cluster", "application", "nodes")
@@ -28,19 +28,19 @@ class ConfigSource(NamedTuple):
     lines: dict[KeyPath, int]
     """The line of each value."""
 
-    def error(self, key_path: KeyPath, cause: str) -> InputError:
+    def error(self, key_path: KeyPath, cause: str) -> FileError:
         """Return the error for the value at `key_path`, which may be missing."""
         cause = f"{format_key_path(key_path)}: {cause}"
         while key_path not in self.lines:
             key_path = key_path[:-1]
-        return InputError(self.name, self.lines[key_path], cause)
+        return FileError(self.name, self.lines[key_path], cause)
 
 
 def read_source(path: str | os.PathLike[str]) -> ConfigSource:
     """Read a cluster configuration.
 
     Raises:
-        InputError: The file is unreadable, is invalid YAML, or is not a cluster configuration.
+        FileError: The file is unreadable, is invalid YAML, or is not a cluster configuration.
     """
     return parse_source(read_text(path, CONFIG_BYTES_MAX), str(expand_path(path)))
 
@@ -50,12 +50,12 @@ def parse_source(text: str, name: str) -> ConfigSource:
     try:
         content, lines = parse_yaml(text)
     except YamlError as error:
-        raise InputError(name, error.line, error.text) from error
+        raise FileError(name, error.line, error.text) from error
     if content is None:
-        raise InputError(name, None, "the file is empty; docs/configuration.md shows an example")
+        raise FileError(name, None, "the file is empty; docs/configuration.md shows an example")
     if not isinstance(content, dict) or content.keys().isdisjoint(REQUIRED_KEYS):
         # The file could be a private key, so do not quote its contents.
-        raise InputError(name, None, "not a cluster configuration; docs/configuration.md shows an example")
+        raise FileError(name, None, "not a cluster configuration; docs/configuration.md shows an example")
     return ConfigSource(name, text, content, lines)
 
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 import yaml
 
 from paxos_twisted.common.sanitize import quote_value
-from paxos_twisted.common.text_input import InputError, read_text
+from paxos_twisted.common.text_input import FileError, read_text
 
 Key = str | int
 KeyPath = tuple[Key, ...]
@@ -41,11 +41,19 @@ class YamlError(Exception):
 class _StrictLoader(yaml.SafeLoader):
     """A loader that resolves only nulls, booleans and numbers. All other scalars are strings."""
 
+    depth = 0
+
     def compose_node(self, parent: Any, index: Any) -> Any:
         if self.check_event(yaml.AliasEvent):  # Aliases allow exponentially large or cyclic documents.
             mark = self.peek_event().start_mark
             raise yaml.MarkedYAMLError(problem="an alias (*name) is not allowed here", problem_mark=mark)
-        return super().compose_node(parent, index)
+        if self.depth > DEPTH_MAX:  # PyYAML would recurse until the stack overflows.
+            mark = self.peek_event().start_mark
+            raise yaml.MarkedYAMLError(problem=f"nested more than {DEPTH_MAX} levels deep", problem_mark=mark)
+        self.depth += 1
+        node = super().compose_node(parent, index)
+        self.depth -= 1
+        return node
 
     def scan_to_next_token(self) -> None:
         """Also skip the tabs that YAML allows between tokens, as in indented JSON. PyYAML refuses all of them."""
@@ -74,12 +82,12 @@ def read_yaml(path: str | os.PathLike[str], bytes_max: int) -> tuple[YamlValue, 
     """Read a file, and return what `parse_yaml` does.
 
     Raises:
-        InputError: The file is unreadable, is larger than `bytes_max`, or is invalid YAML.
+        FileError: The file is unreadable, is larger than `bytes_max`, or is invalid YAML.
     """
     try:
         return parse_yaml(read_text(path, bytes_max))
     except YamlError as error:
-        raise InputError(path, error.line, error.text) from error
+        raise FileError(path, error.line, error.text) from error
 
 
 def parse_yaml(text: str) -> tuple[YamlValue, dict[KeyPath, int]]:
@@ -106,8 +114,6 @@ def parse_yaml(text: str) -> tuple[YamlValue, dict[KeyPath, int]]:
         column = f" (column {mark.column + 1})" if mark else ""
         line = mark.line + 1 if mark else 1
         raise YamlError(line, problem + column + _describe_no_break_space(text, line)) from error
-    except RecursionError as error:
-        raise YamlError(1, f"nested more than {DEPTH_MAX} levels deep") from error
     # PyYAML does not wrap some errors, such as for the escape "\UFFFFFFFF".
     except (ValueError, OverflowError) as error:
         raise YamlError(1, f"invalid YAML: {error}") from error
@@ -135,8 +141,6 @@ def format_key_path(key_path: KeyPath) -> str:
 
 def _convert_node(node: yaml.Node, key_path: KeyPath, lines: dict[KeyPath, int]) -> YamlValue:
     line = node.start_mark.line + 1
-    if len(key_path) > DEPTH_MAX:
-        raise YamlError(line, f"nested more than {DEPTH_MAX} levels deep")
     lines[key_path] = line
     if isinstance(node, yaml.MappingNode) and node.tag == _TAG_PREFIX + "map":
         values: dict[str, YamlValue] = {}

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from paxos_twisted.common.principal import NODE, Principal
-from paxos_twisted.common.text_input import InputError, decode_text
+from paxos_twisted.common.text_input import FileError, decode_text
 
 CUTOFF_FILE: Final = "ca.cutoffs"
 
@@ -52,7 +52,7 @@ def parse_cutoffs(data: bytes, file: str) -> dict[str, Cutoff]:
     """Parse the contents of the file. A name may have several lines, as after a merge.
 
     Raises:
-        InputError: The contents are malformed.
+        FileError: The contents are malformed.
     """
     entries = []
     for number, line in enumerate(decode_text(data, file).split("\n"), 1):
@@ -60,7 +60,7 @@ def parse_cutoffs(data: bytes, file: str) -> dict[str, Cutoff]:
             until_ms, *postdated_ms = map(int, match[3].split())
             entries.append((match[1], Cutoff(until_ms, tuple(postdated_ms), match[2] == "deleted")))
         elif line.strip():
-            raise InputError(file, number, "expected a revocation such as 'ann revoked 1799454127000'")
+            raise FileError(file, number, "expected a revocation such as 'ann revoked 1799454127000'")
     return merge_cutoffs(entries)
 
 

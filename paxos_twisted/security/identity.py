@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.principal import NODE, OPERATOR, RENEW_HINT, USER, AuthenticationError, Principal
 from paxos_twisted.common.sanitize import escape_control_chars
-from paxos_twisted.common.text_input import InputError, expand_path, read_bytes, read_lines, read_text
+from paxos_twisted.common.text_input import FileError, expand_path, read_bytes, read_lines, read_text
 from paxos_twisted.common.time_format import format_time
 from paxos_twisted.security.cutoffs import CUTOFF_FILE, Cutoff, is_revoked, parse_cutoffs
 
@@ -230,10 +230,10 @@ def _get_trust_domain(fields: dict[str, Any]) -> str:
 
 @contextmanager
 def _reading() -> Iterator[None]:
-    """Convert the `InputError` of a credential file into an `IdentityError`."""
+    """Convert the `FileError` of a credential file into an `IdentityError`."""
     try:
         yield
-    except InputError as error:
+    except FileError as error:
         raise IdentityError(str(error)) from error
 
 
@@ -275,7 +275,7 @@ def read_issue_times(directory: Path, name: str) -> list[int]:
                 if match[1] == name:
                     times_ms.append(int(match[2]))
             elif line.strip():
-                raise InputError(file, number, "expected a name and an issue time, such as 'ann 1799454127000'")
+                raise FileError(file, number, "expected a name and an issue time, such as 'ann 1799454127000'")
     return sorted(times_ms)
 
 
@@ -293,7 +293,7 @@ def read_revoked_nodes(directory: Path) -> frozenset[str]:
         text = read_text(file, CREDENTIAL_FILE_BYTES_MAX)
         for number, line in enumerate(text.split("\n"), 1):
             if entry_pattern.sub("", line).strip():
-                raise InputError(file, number, f"each line must name a node, such as {NODE}-4")
+                raise FileError(file, number, f"each line must name a node, such as {NODE}-4")
     return frozenset(entry_pattern.findall(text))
 
 

@@ -6,7 +6,7 @@ from typing import Final
 
 import click
 
-from paxos_twisted.common.text_input import InputError, decode_text
+from paxos_twisted.common.text_input import FileError, decode_text
 
 PASSWORD_BYTES_MAX: Final = 4096
 
@@ -27,7 +27,7 @@ def prompt_password(prompt: str) -> str:
         raise click.ClickException(f"{_SOURCE} exceeds the limit of {PASSWORD_BYTES_MAX} bytes")
     try:
         text = decode_text(data, _SOURCE).removesuffix("\n")
-    except InputError as error:
+    except FileError as error:
         raise click.ClickException(f"{_SOURCE} is {error.cause}") from error
     if not text or "\n" in text:
         raise click.ClickException(f"expected {_SOURCE} on standard input, on a line that ends in LF or CRLF")

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import ALPHA_MAX, CONFIG_BYTES_MAX, LIMITS
-from paxos_twisted.common.text_input import InputError
+from paxos_twisted.common.text_input import FileError
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, ConfigError, load, make_config, parse
 from paxos_twisted.config.effective import render_effective
@@ -513,7 +513,7 @@ def test_errors_do_not_leak_secret_file_contents(prefix: str, tmp_path: Path) ->
     (tmp_path / "secret").write_text(f"{prefix}{secret}\n")
     with pytest.raises(ConfigError) as node_error:
         load(tmp_path / "secret")
-    with pytest.raises(InputError) as client_error:
+    with pytest.raises(FileError) as client_error:
         read_cluster_file(tmp_path / "secret")
     assert secret[:8] not in f"{node_error.value} {client_error.value}"
 

@@ -10,7 +10,7 @@ import yaml
 from click.testing import CliRunner
 
 from paxos_twisted.cli import main
-from paxos_twisted.common.text_input import InputError
+from paxos_twisted.common.text_input import FileError
 from paxos_twisted.config.config import ConfigError, load
 from paxos_twisted.config.discovery import discover_config, find_config, peek_application
 from paxos_twisted.server.options import Options
@@ -84,7 +84,7 @@ def test_node_and_client_name_the_same_cause(tmp_path, text, message):
     path = write(tmp_path / "cluster.yml", text)
     with pytest.raises(ConfigError, match=message) as node_error:
         load(path)
-    with pytest.raises(InputError) as client_error:
+    with pytest.raises(FileError) as client_error:
         read_cluster_file(path)
     assert str(node_error.value) == str(client_error.value)
 

@@ -14,7 +14,7 @@ import click
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.click_support import FractionRange, output_options
-from paxos_twisted.common.text_input import InputError
+from paxos_twisted.common.text_input import FileError
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, AmbiguousClusterError, find_config
 from paxos_twisted.config.source import read_source
@@ -307,7 +307,7 @@ class ClientSettings:
                 return None
             user = self._options.get("user")
             identity = load_client_identity(certs, identity_path) if user is None else prompt_for_identity(certs, user)
-        except (InputError, IdentityError) as error:
+        except (FileError, IdentityError) as error:
             raise click.UsageError(str(error)) from error
         return identity
 
@@ -339,7 +339,7 @@ class ClientSettings:
         path = self._options.get("config")
         if path or os.environ.get("PAXOS_CONFIG") or not self._is_plaintext():
             path = self._find_config(path, self._application)
-        with suppress(InputError):  # If the file is needed, `identity` reports the error.
+        with suppress(FileError):  # If the file is needed, `identity` reports the error.
             if path is not None:
                 return make_target(self._read_source(path)).cluster
         return DEFAULT_CLUSTER
@@ -347,7 +347,7 @@ class ClientSettings:
     def _target_from_file(self, path: Path, application: str) -> ClusterTarget:
         try:
             target = make_target(self._read_source(path), self.node)
-        except InputError as error:
+        except FileError as error:
             raise click.UsageError(str(error)) from error
         if target.application != application:
             program = APPLICATIONS[target.application].program

@@ -369,7 +369,7 @@ def _read_stdin(argument: CliArgument) -> str:
         return data.decode("utf-8", "surrogateescape")
     try:
         return text_input.decode_text(data, "stdin").removesuffix("\n")
-    except text_input.InputError as error:
+    except text_input.FileError as error:
         raise click.UsageError(str(error)) from None
 
 

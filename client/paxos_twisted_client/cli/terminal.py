@@ -19,7 +19,7 @@ from rich.console import Console
 from rich.text import Text
 from twisted.internet.defer import Deferred
 
-from paxos_twisted.common.text_input import InputError, decode_lines
+from paxos_twisted.common.text_input import FileError, decode_lines
 from paxos_twisted.common.user_dirs import ensure_user_state_dir
 
 LINE_CHARS_MAX: Final = 1024 * 1024
@@ -75,7 +75,7 @@ class PipeTerminal:
     is_interactive = False
 
     def __init__(self, reactor: Any, file: TextIO) -> None:
-        self.error: InputError | None = None
+        self.error: FileError | None = None
         """The reason why the input has ended early, if it is unreadable, is not text or has an overlong line."""
         self._reactor = reactor
         # Without this reference, Python closes the file at exit, and aborts if the thread is still reading from it.
@@ -97,7 +97,7 @@ class PipeTerminal:
         return None
 
     def locate(self, error: str) -> str:
-        return str(InputError(_STDIN_NAME, self._line_number, error))
+        return str(FileError(_STDIN_NAME, self._line_number, error))
 
     def print_above_prompt(self, show: Callable[[], None]) -> None:
         show()
@@ -116,7 +116,7 @@ class PipeTerminal:
                 if line.strip():
                     self._line_number = number
                     return line.removesuffix("\n")
-        except InputError as error:
+        except FileError as error:
             self.error = error
         return None
 

@@ -17,7 +17,7 @@ from paxos_twisted.apps.cli_option import application_option
 from paxos_twisted.common.console import make_console
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.output_file import OutputFile, OutputFileType
-from paxos_twisted.common.text_input import InputError
+from paxos_twisted.common.text_input import FileError
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_lab import faults
@@ -218,7 +218,7 @@ def _load_experiment(file: Path) -> Any:
     """Return the coroutine function that `file` defines."""
     try:
         script = read_script(file)
-    except InputError as error:
+    except FileError as error:
         raise click.UsageError(str(error)) from None
     try:
         function = script.run("custom_experiment").get(file.stem)

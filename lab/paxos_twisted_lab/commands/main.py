@@ -25,7 +25,7 @@ from paxos_twisted.cli.watch import TracePrinter, make_live_merger
 from paxos_twisted.common.console import make_console
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.stdio import standard_streams
-from paxos_twisted.common.text_input import InputError
+from paxos_twisted.common.text_input import FileError
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.config.config import Config, ConfigError, load
@@ -210,7 +210,7 @@ def _check_roles(roles_file: Path, engine: str) -> None:
         raise click.UsageError(f"--roles requires a regular file, because each node reads {roles_file} when it starts.")
     try:
         verdicts = list(check_handlers(read_script(roles_file)))
-    except (InputError, RoleError) as error:
+    except (FileError, RoleError) as error:
         raise click.UsageError(str(error)) from None
     if failures := [verdict.text for verdict in verdicts if not verdict.has_passed]:
         raise ClusterError("\n".join([f"{roles_file} is not ready to run a cluster:", *failures]))

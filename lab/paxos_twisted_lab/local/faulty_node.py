@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from paxos_twisted.common.text_input import InputError
+from paxos_twisted.common.text_input import FileError
 from paxos_twisted_lab.faults import CLOCK_SKEW, DISK_FULL
 from paxos_twisted_lab.next_version import emulate_future_version
 from paxos_twisted_lab.roles.adapters import install
@@ -68,7 +68,7 @@ def main() -> None:
     if roles_file := sys.argv.pop(1):
         try:
             install(load_roles(read_script(Path(roles_file))), setattr)
-        except (InputError, RoleError) as error:
+        except (FileError, RoleError) as error:
             sys.exit(f"error: {error}")
     runpy.run_module("paxos_twisted.server", run_name="__main__", alter_sys=True)
 

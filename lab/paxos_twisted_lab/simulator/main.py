@@ -24,7 +24,7 @@ from paxos_twisted.common.console import make_console
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.output_file import STANDARD_STREAM, OutputFile, OutputFileType, replace_file
 from paxos_twisted.common.stdio import standard_streams
-from paxos_twisted.common.text_input import InputError
+from paxos_twisted.common.text_input import FileError
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.observability.recording.page import render_player
 from paxos_twisted.observability.traces.trace_types import TraceLine
@@ -145,7 +145,7 @@ def cli(context: click.Context, roles_file: Path | None) -> None:
         if context.invoked_subcommand is None:
             sys.exit(0 if _check_roles(script) else EXIT_VIOLATION)
         roles = load_roles(script)
-    except (InputError, RoleError) as error:
+    except (FileError, RoleError) as error:
         raise click.UsageError(str(error)) from None
     context.obj = roles
     context.with_resource(mutation.apply_mutant(custom_roles.make_mutant(roles)))

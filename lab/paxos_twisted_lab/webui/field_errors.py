@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from paxos_twisted.common.sanitize import escape_control_chars
-from paxos_twisted.common.text_input import InputError
+from paxos_twisted.common.text_input import FileError
 from paxos_twisted.config.yaml_loader import Key, KeyPath, read_yaml
 
 T = TypeVar("T")
@@ -36,18 +36,18 @@ def read_struct(path: Path, struct_type: type[T], bytes_max: int) -> T:
     """Read a YAML file as a `struct_type`.
 
     Raises:
-        InputError: The file is unreadable or invalid.
+        FileError: The file is unreadable or invalid.
     """
     document, lines = read_yaml(path, bytes_max)
     if document is None:
-        raise InputError(path, None, "the file is empty")
+        raise FileError(path, None, "the file is empty")
     try:
         return msgspec.convert(document, struct_type)
     except msgspec.ValidationError as error:
         keys, cause = _locate(error)
         while keys not in lines:
             keys = keys[:-1]
-        raise InputError(path, lines[keys], escape_control_chars(cause)) from error
+        raise FileError(path, lines[keys], escape_control_chars(cause)) from error
 
 
 def _locate(error: msgspec.ValidationError) -> tuple[KeyPath, str]:

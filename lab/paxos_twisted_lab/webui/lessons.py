@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from paxos_twisted.common.text_input import InputError
+from paxos_twisted.common.text_input import FileError
 from paxos_twisted.observability.recording.page import ProcessState, Recording
 from paxos_twisted.observability.traces.trace_templates import MESSAGE_TEMPLATES, ROUTINE_MESSAGES
 from paxos_twisted.observability.traces.trace_types import Transition
@@ -122,18 +122,18 @@ def load_lessons(directories: Iterable[Path]) -> dict[str, Lesson]:
     A lesson replaces the built-in one of the same name.
 
     Raises:
-        InputError: A file is unreadable or invalid, two files have the same stem, or a directory has no lesson.
+        FileError: A file is unreadable or invalid, two files have the same stem, or a directory has no lesson.
     """
     files: dict[str, Path] = {}
     for directory in directories:
         # Editors and macOS leave hidden files, such as ._intro.yaml, next to the real ones.
         found = sorted(file for file in directory.glob("[!.]*") if file.suffix.lower() in (".yaml", ".yml"))
         if not found:
-            raise InputError(directory, None, "the directory has no readable .yaml or .yml file")
+            raise FileError(directory, None, "the directory has no readable .yaml or .yml file")
         for file in found:
             earlier = files.get(file.stem, file)
             if earlier != file and earlier.parent != LESSONS_DIR:
-                raise InputError(file, None, f"has the same name as {earlier}; rename one of them")
+                raise FileError(file, None, f"has the same name as {earlier}; rename one of them")
             files[file.stem] = file
     return {name: read_struct(file, Lesson, LESSON_BYTES_MAX) for name, file in files.items()}
 

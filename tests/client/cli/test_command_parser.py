@@ -68,13 +68,13 @@ def test_cluster_file(config_path: Path) -> None:
 )
 def test_invalid_cluster_file_is_rejected(config_path: Path, old: str, new: str, message: str) -> None:
     config_path.write_text(CONFIG_TEXT.replace(old, new))
-    with pytest.raises(text_input.InputError, match=message) as raised:
+    with pytest.raises(text_input.FileError, match=message) as raised:
         read_cluster_file(config_path)
     assert str(raised.value).startswith(str(config_path))
 
 
 def test_missing_cluster_file_is_rejected(tmp_path: Path) -> None:
-    with pytest.raises(text_input.InputError, match="No such file"):
+    with pytest.raises(text_input.FileError, match="No such file"):
         read_cluster_file(tmp_path / "none.yml")
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos_twisted.common.text_input import InputError
+from paxos_twisted.common.text_input import FileError
 from paxos_twisted_lab.webui.lessons import LESSON_BYTES_MAX, LESSONS_DIR, load_lessons, make_later_terms_pattern
 
 LESSON = """\
@@ -74,7 +74,7 @@ def test_ordinary_variant_gives_the_same_lesson(tmp_path, data, name):
     ids=lambda value: str(value)[:20],
 )
 def test_mistake_is_reported_with_its_line(tmp_path, right, wrong, line, cause):
-    with pytest.raises(InputError) as caught:
+    with pytest.raises(FileError) as caught:
         load(tmp_path, LESSON.replace(right, wrong).encode())
     assert str(caught.value).startswith(f"{tmp_path / 'mine.yaml'}:{line}: ")
     assert cause in caught.value.cause
@@ -86,12 +86,12 @@ def test_mistake_is_reported_with_its_line(tmp_path, right, wrong, line, cause):
     ids=["empty", "utf-16", "huge"],
 )
 def test_unusable_file_is_refused(tmp_path, data, cause):
-    with pytest.raises(InputError, match=cause):
+    with pytest.raises(FileError, match=cause):
         load(tmp_path, data)
 
 
 def test_hidden_files_are_not_lessons(tmp_path):
-    with pytest.raises(InputError, match=r"has no readable \.yaml"):
+    with pytest.raises(FileError, match=r"has no readable \.yaml"):
         load(tmp_path, b"\0\5\26\7", "._mine.yaml")
     assert list(load(tmp_path, LESSON.encode())) == ["mine"]
 
@@ -100,7 +100,7 @@ def test_only_a_built_in_lesson_can_be_replaced(tmp_path):
     for directory in "ab":
         load(tmp_path / directory, LESSON.encode(), "01-quorum.yaml")
     assert load_lessons([LESSONS_DIR, tmp_path / "a"])["01-quorum"].title == "Café quorum"
-    with pytest.raises(InputError, match="has the same name as"):
+    with pytest.raises(FileError, match="has the same name as"):
         load_lessons([LESSONS_DIR, tmp_path / "a", tmp_path / "b"])
 
 

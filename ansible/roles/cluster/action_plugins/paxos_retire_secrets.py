@@ -33,6 +33,7 @@ from controller.secret_store import AUTHORITY_FILES, SecretStore
 from controller.services import BUILT_IN_USERS, parse_services
 
 from paxos_twisted.common.principal import NODE
+from paxos_twisted.common.text_input import decode_text
 from paxos_twisted.security.identity import ISSUE_LOG_FILE, parse_trust_anchors
 
 OPTIONS = {
@@ -56,7 +57,8 @@ def list_own_files(store: SecretStore, services: list[str]) -> list[str]:
         IdentityError: A file that tells cannot be decrypted or parsed.
     """
     store.require_unlocked(["ca.crt", ISSUE_LOG_FILE, GRAFANA_PASSWORD_FILE])
-    issued = {line.partition(" ")[0] for line in store.contents.get(ISSUE_LOG_FILE, b"").decode().splitlines()}
+    issue_log = decode_text(store.contents.get(ISSUE_LOG_FILE, b""), ISSUE_LOG_FILE)
+    issued = {line.partition(" ")[0] for line in issue_log.splitlines()}
     owners = [name for name in sorted(issued) if name.startswith(f"{NODE}-") or name in (*BUILT_IN_USERS, *services)]
     names = [f"{owner}.{suffix}" for owner in owners for suffix in ("key", "crt")]
     if GENERATED_PASSWORD.fullmatch(store.contents.get(GRAFANA_PASSWORD_FILE, b"")):
