@@ -14,9 +14,6 @@ from paxos_twisted.config.yaml_loader import KeyPath, YamlError, YamlValue, form
 
 REQUIRED_KEYS: Final = ("cluster", "application", "nodes")
 
-_STREAM_DIRECTORIES: Final = (Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd"))
-"""Where the names of standard input and of a shell's `<(command)` are."""
-
 
 class ConfigSource(NamedTuple):
     """A cluster configuration that has been parsed, but not validated."""
@@ -65,4 +62,6 @@ def find_base_dir(path: str | os.PathLike[str]) -> Path:
     For a pipe, that is the working directory. Otherwise, root would create a node's data in /dev, which is in memory.
     """
     directory = Path(os.path.abspath(path)).parent
-    return Path.cwd() if directory in _STREAM_DIRECTORIES else directory
+    # These have the names of standard input and of a shell's `<(command)`.
+    is_stream = directory == Path("/dev") or directory.resolve() == Path("/dev/fd").resolve()
+    return Path.cwd() if is_stream else directory

@@ -84,7 +84,7 @@ INVALID_CONFIGS = [
     ),
     ("a control character", "cluster: de\x01mo\n", "cluster.yml:1: unprintable character"),
     ("very deep nesting", "[" * 40 + "]" * 40, "cluster.yml:1: nested more than 16 levels deep"),
-    ("endless nesting", "[\n" * 20_000, "cluster.yml:1: nested more than 16 levels deep"),
+    ("endless nesting", "[\n" * 20_000, "cluster.yml:18: nested more than 16 levels deep"),
     # keys
     ("an unknown key", HEADER + SINGLE_NODE + "aplha: 3\n", 'cluster.yml:4: aplha: unknown key; did you mean "alpha"?'),
     (

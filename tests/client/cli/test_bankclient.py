@@ -111,7 +111,7 @@ def test_subcommand_is_completed(monkeypatch: pytest.MonkeyPatch) -> None:
             id="an address is wrong",
         ),
         pytest.param(
-            ("balance", "17", "--config", "no.yml"), "no.yml: No such file or directory", id="there is no such file"
+            ("balance", "17", "--config", "no.yml"), "no.yml: cannot be read: No such file", id="there is no such file"
         ),
         pytest.param(("balanse", "17"), "No such command 'balanse'", id="a command is mistyped"),
         pytest.param(("help", "balanse"), "No such command 'balanse'", id="help for a mistyped command"),
