@@ -60,6 +60,12 @@
   tags: [clients]
   roles:
     - role: bankclient
+  tasks:
+    - name: Remove old releases
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: cleanup
+      when: cluster_release is defined and 'paxosnodes' not in group_names
 
 - name: Deploy node_exporter
   hosts: paxos_available

@@ -38,7 +38,7 @@
   ansible.builtin.import_playbook: rolling_restart.yml
 
 - name: Remove old releases
-  hosts: paxosnodes
+  hosts: paxosnodes:clients
   gather_facts: false
   become: true
   tasks:
@@ -46,6 +46,7 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: cleanup
+      when: cluster_release is defined
 
 - name: Finalize the upgrade
   hosts: "{{ 'clients[0]' if upgrade_finalize | default(false) | bool else '!all' }}"

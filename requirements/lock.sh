@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 groups=(build installer supervisor dev audit protoc uv tools lab docs bench compat)
 
 compile() {
-  uv pip compile --quiet --universal --python-version 3.11 --custom-compile-command 'make lock' "$@"
+  uv pip compile --quiet --universal --python-version 3.15 --custom-compile-command 'make lock' "$@"
 }
 
 lock() {
@@ -23,3 +23,5 @@ lock etcd pyproject.toml --extra etcd
 for group in "${groups[@]}"; do
   lock "$group" --group "$group"
 done
+
+python requirements/lock_python.py

@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 OWNERSHIP_MODULE = REPOSITORY / "paxos_twisted/common/ownership.py"
+INTERPRETER_BUILDER = REPOSITORY / "ansible/controller/interpreter.py"
+PYTHON_ARCHIVE = "cluster_python"
+OLD_RELEASES_KEPT = 2
 
 
 def list_files(directory: str, pattern: str) -> list[str]:
@@ -169,11 +172,34 @@ def installation_mb(path: str) -> int:
         return (Path(path).stat().st_size + sum(member.size for member in archive)) >> 20
 
 
-def archived_python_version(path: str) -> str:
-    """Return the version, such as "3.13", of the interpreter in the archive's TOP/bin, or "" if there is none."""
+def has_archived_file(path: str, name: str) -> bool:
+    """Return whether a tar archive has the file `name` in its top-level directory."""
     with tarfile.open(path) as archive:
-        matches = (re.fullmatch(r"[^/]+/bin/python(3\.\d\d)", member.name) for member in archive)
-        return next((match[1] for match in matches if match), "")
+        return any(member.name.partition("/")[2] == name for member in archive)
+
+
+def locked_python_archive(lock_file: str, machine: str) -> dict[str, str]:
+    """Describe the archive that controller/interpreter.py builds for an architecture, in the form of `archive_dir`."""
+    lock = json.loads(Path(lock_file).read_bytes())
+    inputs = json.dumps(lock["packages"][machine]).encode() + INTERPRETER_BUILDER.read_bytes()
+    source = f"python-{lock['version']}-{machine}"
+    return {"name": PYTHON_ARCHIVE, "source": source, "checksum": hashlib.sha256(inputs).hexdigest()}
+
+
+def obsolete_programs(facts: Facts, release: str, interpreter: str) -> list[str]:
+    """Return the directories of the releases that are not kept, and then those of the interpreters that are unused.
+
+    Args:
+        facts: The host's facts, which may have been gathered before the current release was installed.
+        release: The ID of the current release.
+        interpreter: The directory of its interpreter.
+    """
+    programs = facts["programs"]
+    others = [other for other in programs["releases"] if other != release]
+    used = {Path(interpreter).name, *(programs["interpreter_of"].get(kept) for kept in others[-OLD_RELEASES_KEPT:])}
+    return [f"{facts['layout']['install_dir']}/{old}" for old in others[:-OLD_RELEASES_KEPT]] + [
+        path for path in programs["interpreters"] if Path(path).name not in used
+    ]
 
 
 def adapt_prometheus_config(text: str, directory: str, use_tls: bool) -> dict[str, Any]:
@@ -220,7 +246,9 @@ class FilterModule:
             unit_file,
             archive_dir,
             superseded_archives,
-            archived_python_version,
+            has_archived_file,
+            locked_python_archive,
+            obsolete_programs,
             adapt_prometheus_config,
             certificate_fingerprints,
         )

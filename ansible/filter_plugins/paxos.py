@@ -39,9 +39,10 @@ SHARED_PREFIXES = ("cluster_", "backup_", "prometheus_", "node_exporter_", "graf
 
 NODE_COUNTS = (1, 3, 5, 7, 9)
 PLACEHOLDER = "CHANGE_ME"
-PYTHON_MIN = (3, 11)
 FREE_MB_MIN = 100
-RELEASE_MB = 150
+RELEASE_MB = 300
+"""The space for the first release and its interpreter, while both are being unpacked."""
+MACHINES = ("x86_64", "aarch64")
 GLIBC_MIN = (2, 17)
 NETWORK_FILE_SYSTEMS = re.compile(r"nfs4?|cifs|smb3|afs|ceph|lustre|gpfs|beegfs|9p|fuse\.(sshfs|glusterfs|ceph-fuse)")
 
@@ -77,7 +78,7 @@ NO_SUDO = "cannot use sudo; pass --ask-become-pass, or set ansible_become: false
 
 UNKNOWN_SUDO_PROMPT = (
     "Ansible did not recognize sudo's password prompt; if the host has sudo-rs, as Ubuntu has since 25.10, "
-    "use ansible-core 2.21 or later, which needs Python 3.12 on this machine, or set ansible_become_exe: sudo.ws"
+    "use ansible-core 2.21 or later, or set ansible_become_exe: sudo.ws"
 )
 
 TRUE_WORDS = ("true", "yes", "1")
@@ -242,7 +243,6 @@ def machine_problems(
     results: Mapping[str, Inspection],
     hosts: Mapping[str, Mapping[str, Any]],
     groups: Mapping[str, list[str]],
-    has_python_archive: bool = False,
     allow_network_storage: bool = False,
     allow_temporary_storage: bool = False,
     *,
@@ -254,7 +254,6 @@ def machine_problems(
         results: The result of the paxos_facts module by host, which may be a failure.
         hosts: The result of `cluster_hosts`.
         groups: Host names by group.
-        has_python_archive: Whether a newer Python can be installed.
         allow_network_storage: Whether a node's log may be on a network file system.
         allow_temporary_storage: Whether a new node's log may be in a directory that the host cleans.
         starts_nodes: Whether the playbook may start nodes and waits until they are ready, which a full disk prevents.
@@ -272,7 +271,7 @@ def machine_problems(
         if hosts[host].get("has_new_ports") and results.keys().isdisjoint(groups.get("paxosnodes", [])):
             texts.append("does not know the cluster's ports; include a node in --limit")
         if host in groups.get("paxosnodes", []) + groups.get("clients", []):
-            texts += _python_problems(facts, has_python_archive)
+            texts += _platform_problems(facts)
             texts += space_problems(facts, len(results))
             if not (facts["config"] or facts["client_config"]):  # Later, the cluster's own benchmark may be listening.
                 texts += port_problems(facts, [hosts[host].get("bench_port")])
@@ -840,7 +839,7 @@ def _describe_type(value: object) -> str:
 def _host_problems(facts: Facts) -> list[str]:
     problems = [
         f"has no {command} command; install {package}"
-        for command, package in (("ss", "iproute2"), ("tar", "tar"))
+        for command, package in (("ss", "iproute2"), ("tar", "tar"), ("gzip", "gzip"))
         if command not in facts["commands"]
     ]
     if facts["is_root"] and not facts["has_systemd"]:
@@ -855,17 +854,13 @@ def _host_problems(facts: Facts) -> list[str]:
     return problems
 
 
-def _python_problems(facts: Facts, has_archive: bool) -> list[str]:
+def _platform_problems(facts: Facts) -> list[str]:
     problems = []
     library, version = facts["libc"]
     if library != "glibc" or tuple(map(int, version.split(".")[:2])) < GLIBC_MIN:
-        problems.append("needs glibc 2.17 or later, for which the dependencies are built")
-    if tuple(facts["python"][:2]) < PYTHON_MIN and not has_archive:
-        problems.append(
-            f"has Python {'.'.join(map(str, facts['python']))} as {facts['python_executable']}, and 3.11 is needed; "
-            "set ansible_python_interpreter to a newer one, or cluster_python_archive to have one installed "
-            "(docs/deployment.md has a value to copy)"
-        )
+        problems.append("needs glibc 2.17 or later, for which the interpreter and the dependencies are built")
+    if facts["machine"] not in MACHINES:
+        problems.append(f"has the architecture {facts['machine']}, but releases are built for {_join_names(MACHINES)}")
     return problems
 
 

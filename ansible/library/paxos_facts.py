@@ -216,6 +216,8 @@ class Programs(TypedDict):
     current: str
     source: Source  # Of the current release.
     archives: list[str]
+    interpreters: list[str]  # Their directories, also if they are incomplete.
+    interpreter_of: dict[str, str]  # The name of that directory, by release.
     is_executable: bool
     free_mb: int
     file_system: str
@@ -228,7 +230,6 @@ class Facts(TypedDict):
     user: str  # Empty with root.
     is_root: bool
     hostname: str
-    python: list[int]
     python_executable: str
     machine: str
     libc: list[str]
@@ -463,7 +464,7 @@ def survives_logout(manager: str, user: pwd.struct_passwd) -> bool:
 
 def list_commands() -> list[str]:
     """Return the optional commands that this user can run. cron.allow or cron.deny may forbid crontab."""
-    commands = [command for command in ("crontab", "nft", "ss", "tar") if shutil.which(command)]
+    commands = [command for command in ("crontab", "gzip", "nft", "ss", "tar") if shutil.which(command)]
     if "crontab" in commands and "not allowed" in run("sh", "-c", "LC_ALL=C crontab -l 2>&1 >/dev/null"):
         commands.remove("crontab")
     return commands
@@ -636,6 +637,11 @@ def read_source(release_dir: str) -> Source:
     return {"version": version, "commits": {}}
 
 
+def find_interpreter(release_dir: str) -> str:
+    """Return the name of the directory that has a release's interpreter in its bin."""
+    return os.path.basename(os.path.dirname(os.path.dirname(os.path.realpath(f"{release_dir}/bin/python"))))
+
+
 def inspect_programs(directory: str) -> Programs:
     """Describe the installed releases, oldest first, and the unpacked archives."""
     # Old releases are deleted, and the directory may have other contents, so match only release IDs.
@@ -648,6 +654,8 @@ def inspect_programs(directory: str) -> Programs:
         "current": os.readlink(current) if os.path.islink(current) else "",
         "source": read_source(current),
         "archives": [os.path.dirname(path) for path in glob.glob(f"{directory}/paxos-programs/*/.complete")],
+        "interpreters": sorted(glob.glob(f"{directory}/paxos-programs/cluster_python-{'[0-9a-f]' * 12}")),
+        "interpreter_of": {release: find_interpreter(f"{directory}/{release}") for release in releases},
         "is_executable": not os.statvfs(ancestor).f_flag & os.ST_NOEXEC,
         "free_mb": shutil.disk_usage(ancestor).free >> 20,
         "file_system": find_mount(ancestor, read("/proc/self/mounts"))[1],
@@ -802,7 +810,6 @@ def inspect_host(  # noqa: PLR0913 - one parameter per option
         "user": "" if is_root else login.pw_name,
         "is_root": is_root,
         "hostname": platform.node(),
-        "python": list(sys.version_info[:3]),
         "python_executable": sys.executable,
         "machine": platform.machine(),
         "libc": list(platform.libc_ver()),

@@ -287,10 +287,10 @@ FACTS: dict[str, Any] = {
         "node_dir": "/etc/paxos",
         "state_dir": "/var/lib/paxos",
     },
-    "python": [3, 11, 2],
+    "machine": "x86_64",
     "python_executable": "/usr/bin/python3",
     "libc": ["glibc", "2.36"],
-    "commands": ["ss", "tar"],
+    "commands": ["gzip", "ss", "tar"],
     "user": "",
     "is_root": True,
     "has_systemd": True,
@@ -322,10 +322,10 @@ def make_facts(**changes: Any) -> dict[str, Any]:
     ("result", "message"),
     [
         pytest.param({"msg": "sudo: a password is required"}, "--ask-become-pass", id="sudo wants a password"),
-        pytest.param(make_facts(python=[3, 10, 12]), "has Python 3.10.12", id="an old Python"),
+        pytest.param(make_facts(machine="riscv64"), "has the architecture riscv64", id="another architecture"),
         pytest.param({"msg": "Task failed: Missing sudo password"}, "ansible_become: false", id="no sudo"),
         pytest.param(make_facts(libc=["", ""]), "needs glibc", id="musl"),
-        pytest.param(make_facts(commands=["tar"]), "install iproute2", id="no ss"),
+        pytest.param(make_facts(commands=["gzip", "tar"]), "install iproute2", id="no ss"),
         pytest.param(make_facts(survives_logout=False), "loginctl enable-linger", id="logout kills processes"),
         pytest.param(make_facts(programs=PROGRAMS | {"is_executable": False}), "noexec", id="noexec"),
         pytest.param(
@@ -369,8 +369,8 @@ def test_shared_home_needs_room_for_every_host() -> None:
         GROUPS["paxosnodes"], make_facts(programs=PROGRAMS | {"free_mb": 400, "file_system": "nfs"})
     )
     problem = paxos.machine_problems(results, HOSTS, GROUPS)[0]
-    assert "need 550" in paxos.space_problems(results["node1"]["facts"], 1, archives_mb=400)[0]
-    assert "has 400 MB left for /opt/paxos, but the programs need 450" in problem
+    assert "need 700" in paxos.space_problems(results["node1"]["facts"], 1, archives_mb=400)[0]
+    assert "has 400 MB left for /opt/paxos, but the programs need 900" in problem
 
 
 def test_interrupted_initialization_does_not_block_a_deployment() -> None:
@@ -456,7 +456,6 @@ def test_restart_needs_a_majority_of_other_members(members: str, ready: str, exp
 
 def test_host_needs_capabilities_but_no_particular_system() -> None:
     assert find_machine_problems(make_facts(is_root=False, has_systemd=False)) == []
-    assert find_machine_problems(make_facts(python=[3, 9, 2]), has_python_archive=True) == []
     on_nfs = DATA | {"file_system": "nfs"}
     assert find_machine_problems(make_facts(data=on_nfs), allow_network_storage=True) == []
     assert find_machine_problems(make_facts(data=on_nfs | {"has_log": True})) == []

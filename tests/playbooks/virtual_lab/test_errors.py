@@ -43,16 +43,6 @@ READ_ONLY_PLAYBOOKS = {"check_inventory.yml", "collect.yml", "status.yml"}
 SO_RCVBUFFORCE = 33
 """The socket option that lets root exceed the receive buffer limit."""
 
-OLD_PYTHON = """\
-sudo mkdir -p /opt/old/lib
-printf '#!/bin/sh\\nexec env PYTHONPATH=/opt/old/lib /usr/bin/python3 "$@"\\n' | sudo tee /opt/old/python >/dev/null
-sudo chmod 755 /opt/old/python
-sudo tee /opt/old/lib/sitecustomize.py >/dev/null <<'PY'
-import collections, sys
-sys.version_info = collections.namedtuple("V", "major minor micro releaselevel serial")(3, 10, 12, "final", 0)
-PY
-"""
-"""A script that installs a wrapper reporting Python 3.10, which Debian 12 does not ship."""
 
 
 def test_power_loss_discards_only_unsynced_writes(run: Run) -> None:
@@ -85,22 +75,19 @@ def test_installation_waits_for_the_apt_lock(run: Run, tmp_path: Path) -> None:
     run_on_monitor(run, "python3 -c 'import apt'")
 
 
-def test_preflight_reports_all_host_problems(run: Run, tmp_path: Path) -> None:
-    """Cover a port conflict, a full disk, a powered-off host and an old Python in a single run."""
+def test_preflight_reports_all_host_problems(run: Run) -> None:
+    """Cover a port conflict, a full disk and a powered-off host in a single run."""
     listen = "sudo systemd-run --quiet --unit=squatter /usr/bin/python3 -m http.server 7101"
     run("./paxoslab", "ssh", "node1", listen)
     run("./paxoslab", "ssh", "node1", "until ss --listening --numeric --tcp | grep -q :7101; do sleep 0.1; done")
     run("./paxoslab", "ssh", "node2", "sudo fallocate --length 250M /var/lib/paxosnode-virtual/photos")
     run("./paxoslab", "power-cut", "node3")
-    run("./paxoslab", "ssh", "monitor", OLD_PYTHON)
-    (tmp_path / "hosts.yml").write_text("all: {hosts: {monitor: {ansible_python_interpreter: /opt/old/python}}}\n")
-    output = run(*playbook("deploy", "-i", str(tmp_path / "hosts.yml"), "-e", "ansible_timeout=10"), code=2)
+    output = run(*playbook("deploy", "-e", "ansible_timeout=10"), code=2)
     text = " ".join(output.split())
     assert "Host preflight checks failed. No changes were made." in text
     assert "node1: port 7101 is in use by python3 (pid" in text
     assert re.search(r"node2: has \d+ MB left at /var/lib/paxosnode-virtual, but a node needs 100 or more", text)
     assert "node3 cannot be reached: no response; check the address and that the host is up" in text
-    assert "monitor: has Python 3.10.12 as /usr/bin/python3, and 3.11 is needed" in text
     assert all(row["changed"] == 0 for row in parse_recap(output).values())
     run("./paxoslab", "ssh", "node1", "sudo systemctl stop squatter.service")
     run("./paxoslab", "ssh", "node2", "sudo rm /var/lib/paxosnode-virtual/photos")

@@ -2,7 +2,7 @@
 
 Usage: download_dependencies.py PLATFORM LOCK_FILE CACHE_DIR APPLICATION_WHEEL [OTHER_WHEEL...]
 
-PLATFORM is "PYTHON-MACHINE-GLIBC", such as "3.11-x86_64-2.36". The output is a JSON list with the paths of the wheels.
+PLATFORM is "PYTHON-MACHINE-GLIBC", such as "3.15-x86_64-2.36". The output is a JSON list with the paths of the wheels.
 The result is cached for as long as the requirements stay the same, so that a repeated deployment upgrades no dependency
 and restarts nothing.
 """

@@ -10,7 +10,7 @@ cd "$directory"
 rm -rf bin lib # An interrupted installation may have left them.
 # The controller's user ID may be someone else's on this host.
 tar -xf wheelhouse/*.tar -C wheelhouse --no-same-owner --no-same-permissions
-# pip runs from its wheel, because some distributions install ensurepip only as a separate package.
+# pip runs from its wheel, so that it is locked and does not stay in the release.
 mv wheelhouse/pip-*.whl pip.whl
 "$python" -m venv --without-pip "$directory"
 bin/python pip.whl/pip --isolated install --quiet --no-index --no-cache-dir --no-compile wheelhouse/*.whl

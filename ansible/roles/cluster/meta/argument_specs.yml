@@ -153,8 +153,8 @@ argument_specs:
       cluster_python_archive:
         type: str
         description: >-
-          URL, or path on the controller, of a tar archive with a relocatable Python. It is installed on hosts whose own Python is
-          older than 3.11.
+          URL, or path on the controller, of a tar archive with a relocatable Python 3.15, for a controller that cannot reach conda-forge.
+          By default, nodes and clients run the interpreter that requirements/python.json locks.
       cluster_python_checksum:
         type: str
         description: Checksum of cluster_python_archive, in the form sha256:DIGEST. For an HTTPS URL, the default is the SHA256SUMS file next to it.

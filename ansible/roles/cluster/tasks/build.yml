@@ -3,17 +3,25 @@
 - name: Package the custom application
   ansible.builtin.import_tasks: application.yml
 
-- name: Fetch a newer Python
-  ansible.builtin.include_tasks: python.yml
-  vars:
-    cluster_archive: {name: cluster_python, source: "{{ cluster_python_archive }}", checksum: "{{ cluster_python_checksum }}"}
-  when: cluster_needs_python
-
-- name: Identify the host's platform
+- name: Identify the host's platform and interpreter
   ansible.builtin.set_fact:
-    cluster_platform: >-
-      {{ [cluster_python.version | default(cluster_machine.facts.python[:2] | join('.')), cluster_machine.facts.machine, cluster_machine.facts.libc[1]]
-         | join('-') }}
+    # Only a custom application's dependencies may need a later glibc than the oldest that we support.
+    cluster_platform: "{{ [cluster_python_version, cluster_machine.facts.machine, cluster_machine.facts.libc[1]] | join('-') }}"
+    cluster_python:
+      is_locked: "{{ not cluster_python_archive }}"
+      machine: "{{ cluster_machine.facts.machine }}"
+      archive: "{{ cluster_archive }}"
+      file: "{{ cluster_archive_file }}"
+      directory: "{{ cluster_archive_dir }}"
+  vars:
+    cluster_archive: >-
+      {{ {'name': 'cluster_python', 'source': cluster_python_archive, 'checksum': cluster_python_checksum} if cluster_python_archive
+         else cluster_python_lock | locked_python_archive(cluster_machine.facts.machine) }}
+
+- name: Fetch the interpreter
+  ansible.builtin.import_tasks: python.yml
+  vars:
+    cluster_archive: "{{ cluster_python.archive }}"
 
 - name: Build the wheelhouse on the controller
   check_mode: false
@@ -33,7 +41,7 @@
       when: cluster_backend_dir is not directory or query('ansible.builtin.fileglob', cluster_backend_dir ~ '/hatchling-*.whl') | length == 0
 
     # One archive uploads much faster than many files.
-    - name: Download the dependencies for each target platform
+    - name: Download the dependencies for each architecture
       ansible.builtin.shell:
         cmd: |
           set -e
@@ -41,16 +49,13 @@
           trap 'rm -r "$wheels"' EXIT
           {{ cluster_download }} --dest "$wheels" --requirement {{ cluster_lock_file | quote }} \
             --requirement {{ cluster_repository | quote }}/requirements/installer.txt \
-            --implementation cp --python-version {{ item.split('-')[0] | quote }} --platform manylinux2014_{{ cluster_architecture }} \
-            {% for glibc in range(item.split('-')[2].split('.')[1] | int, 16, -1) %} --platform manylinux_2_{{ glibc }}_{{ cluster_architecture }}{% endfor +%}
+            --implementation cp --python-version {{ cluster_python_version }} --platform manylinux2014_{{ item }} --platform manylinux_2_17_{{ item }}
           (cd "$wheels" && tar -cf wheels.tar *.whl)
-          mv "$wheels/wheels.tar" {{ item | quote }}.tar
+          mv "$wheels/wheels.tar" {{ cluster_python_version }}-{{ item }}.tar
         chdir: "{{ cluster_cache_dir }}"
-        creates: "{{ item }}.tar"
-      vars:
-        cluster_architecture: "{{ item.split('-')[1] | quote }}"
-      loop: "{{ ansible_play_hosts | map('extract', hostvars, 'cluster_platform') | unique }}"
-      when: (cluster_cache_dir ~ '/' ~ item ~ '.tar') is not file
+        creates: "{{ cluster_python_version }}-{{ item }}.tar"
+      loop: "{{ ansible_play_hosts | map('extract', hostvars, ['cluster_python', 'machine']) | unique }}"
+      when: (cluster_cache_dir ~ '/' ~ cluster_python_version ~ '-' ~ item ~ '.tar') is not file
 
     # The build is reproducible, so unchanged sources keep their release ID. The backend runs directly from its wheels.
     - name: Build the project's wheel
@@ -92,11 +97,11 @@
   ansible.builtin.set_fact:
     cluster_release:
       release: "{{ ((cluster_inputs + cluster_checksums) | join(' ') | hash('sha256'))[:12] }}"
-      dependencies: "{{ cluster_cache_dir }}/{{ cluster_platform }}.tar"
+      dependencies: "{{ cluster_cache_dir }}/{{ cluster_python_version }}-{{ cluster_python.machine }}.tar"
       wheels: "{{ cluster_wheels }}"
       commands: "{{ lookup('ansible.builtin.file', cluster_source_dir ~ '/pyproject.toml') | console_scripts }}"
   vars:
-    cluster_inputs: "{{ [cluster_platform, cluster_python.executable | default(''), cluster_lock_digest] }}"
+    cluster_inputs: "{{ [cluster_python.machine, cluster_python.directory | basename, cluster_lock_digest] }}"
     cluster_application_wheels: >-
       {{ [cluster_application_build.wheel] + ((cluster_downloaded.results | selectattr('item', 'equalto', cluster_platform) | first).stdout | from_json)
          if cluster_application_build else [] }}

@@ -3,12 +3,6 @@
   paxos_files:
     files: [{path: "{{ cluster_home }}", state: directory}]
 
-- name: Install a newer Python
-  ansible.builtin.include_tasks: unpack_archive.yml
-  vars:
-    cluster_archive: "{{ cluster_python.archive }}"
-  when: cluster_needs_python
-
 - name: Install the wheels
   block:
     - name: Upload the wheels
@@ -25,7 +19,7 @@
     - name: Install the wheels and smoke-test the commands
       ansible.builtin.command:
         argv: >-
-          {{ ['sh', '-s', cluster_python.executable | default(cluster_machine.facts.python_executable), cluster_home,
+          {{ ['sh', '-s', cluster_python.directory ~ '/bin/python' ~ cluster_python_version, cluster_home,
               'paxosnode', 'paxosctl', cluster_client[0]] }}
         stdin: "{{ lookup('ansible.builtin.file', 'install.sh') }}"
       changed_when: true

@@ -22,7 +22,7 @@
     cluster_results: "{{ dict(cluster_checked | zip(cluster_checked | map('extract', hostvars, 'cluster_machine'))) }}"
     cluster_problems: >-
       {{ cluster_plan.problems
-         + cluster_results | machine_problems(cluster_inventory_hosts, groups, cluster_python_archive | length > 0,
+         + cluster_results | machine_problems(cluster_inventory_hosts, groups,
                                               cluster_allow_network_storage | bool, cluster_allow_temporary_storage | bool,
                                               starts_nodes=cluster_starts_nodes) }}
     cluster_starts_nodes: >-

@@ -1,19 +1,40 @@
 ---
-# Set cluster_python, which describes the relocatable Python in cluster_archive. release.yml installs it.
+# Put the archive of the host's interpreter, which cluster_archive describes, into the controller's cache. install.yml unpacks it.
 
-- name: Fetch the archive
-  ansible.builtin.import_tasks: fetch_archive.yml
+- name: Build the interpreter's archive for each architecture
+  ansible.builtin.command:
+    argv:
+      - "{{ ansible_playbook_python }}"
+      - -P
+      - "{{ cluster_repository }}/ansible/controller/interpreter.py"
+      - "{{ cluster_python_lock }}"
+      - "{{ item.machine }}"
+      - "{{ item.file }}"
+  loop: "{{ ansible_play_hosts | map('extract', hostvars, 'cluster_python') | selectattr('is_locked') | unique(attribute='file') }}"
+  loop_control:
+    label: "{{ item.machine }}"
+  when: item.file is not file
+  register: cluster_python_built
+  changed_when: false
+  failed_when: false
+  check_mode: false
+  run_once: true
+  delegate_to: localhost
+  vars:
+    ansible_connection: paxos_controller
 
-- name: Describe the archive's interpreter
-  ansible.builtin.set_fact:
-    cluster_python:
-      archive: "{{ cluster_archive }}"
-      version: "{{ cluster_archive_file | archived_python_version }}"
-      executable: "{{ cluster_archive_dir }}/bin/python{{ cluster_archive_file | archived_python_version }}"
-
-- name: Check the interpreter's version
+- name: Explain how to do without the channel
   ansible.builtin.fail:
     msg: >-
-      {{ cluster_python_archive }} has no Python 3.11 or later in TOP/bin, where TOP is its only top-level directory.
+      The controller cannot fetch Python from conda-forge: {{ cluster_errors | first | regex_search('.*$') }}.
+      {{ 'Run `make setup`, and use the Ansible in .venv.' if 'ModuleNotFoundError' in cluster_errors | first
+         else 'If it needs a proxy, export https_proxy. Otherwise, see docs/deployment.md#the-interpreter.' }}
       No changes were made.
-  when: not cluster_python.version or cluster_python.version is version('3.11', '<')
+  vars:
+    cluster_errors: "{{ cluster_python_built.results | selectattr('rc', 'defined') | selectattr('rc') | map(attribute='stderr') }}"
+  when: cluster_errors | length > 0
+  run_once: true
+
+- name: Fetch the inventory's own interpreter
+  ansible.builtin.include_tasks: python_archive.yml
+  when: not cluster_python.is_locked

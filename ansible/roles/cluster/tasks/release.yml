@@ -1,5 +1,11 @@
 ---
-# Each release has its own directory, so a running node keeps its files until it restarts.
+# Each release has its own directory, so a running node keeps its files until it restarts. Releases share an unchanged interpreter.
+
+- name: Install the interpreter
+  ansible.builtin.include_tasks: unpack_archive.yml
+  vars:
+    cluster_archive: "{{ cluster_python.archive }}"
+  when: cluster_python.directory not in cluster_machine.facts.programs.archives
 
 - name: Install the release
   ansible.builtin.include_tasks: install.yml

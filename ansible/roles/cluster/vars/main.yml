@@ -37,7 +37,8 @@ cluster_go_architecture: "{{ {'x86_64': 'amd64', 'aarch64': 'arm64'}.get(cluster
 # These belong to the archive that cluster_archive describes. See fetch_archive.yml.
 cluster_archive_dir: "{{ cluster_archive | archive_dir(cluster_layout) }}"
 cluster_archive_file: "{{ [playbook_dir, cluster_build_dir | expanduser, 'archives', cluster_archive_dir | basename ~ '.tar'] | path_join }}"
-cluster_needs_python: "{{ cluster_machine.facts.python[:2] < [3, 11] }}"
+cluster_python_version: "3.15"
+cluster_python_lock: "{{ cluster_repository }}/requirements/python.json"
 cluster_source_dir: "{{ [playbook_dir, cluster_source | expanduser] | path_join }}"
 cluster_application_path: "{{ [playbook_dir, cluster_application_source | expanduser] | path_join }}"
 # The paths from which the release is built, by variable.
