@@ -1,7 +1,7 @@
 # The paxosnode image. Arguments after the image name in `docker run` are passed to paxosnode.
 # See docker/README.md for a three-node cluster.
 
-# BASE can be any image with Python 3.11 or newer and the venv module.
+# BASE can be any image with Python 3.15 or newer and the venv module.
 ARG BASE=docker.io/library/python:3.15-slim
 
 FROM ${BASE} AS build

@@ -45,7 +45,7 @@ help: ## list these commands
 setup: $(DEV) $(VENV)/.ansible $(VENV)/.lab $(VENV)/.protoc $(VENV)/.tools ## install everything into .venv, including Ansible (other commands install only what they need)
 	@echo "Setup complete. To use the programs, run: source $(BIN)/activate"
 
-lock: $(VENV)/.tools ## regenerate requirements/*.txt from pyproject.toml (to upgrade: make lock LOCK=--upgrade)
+lock: $(VENV)/.tools ## regenerate requirements/ from pyproject.toml, and update the hosts' interpreter (to upgrade: make lock LOCK=--upgrade)
 	@PATH="$(abspath $(BIN)):$$PATH" requirements/lock.sh $(LOCK)
 
 audit: $(VENV)/.audit ## check the locked Python packages for known vulnerabilities (needs internet access)
@@ -56,8 +56,8 @@ hooks: $(DEV) $(VENV)/.tools ## install the Git pre-commit hook
 
 # The stamp is written last, so an interrupted setup is repeated. The install is editable, so source changes need none.
 $(READY): pyproject.toml requirements/runtime.txt requirements/build.txt
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
-	  || { echo "Python 3.11 or newer is required. Select an interpreter with: make PYTHON=python3.15 $(MAKECMDGOALS)" >&2; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 15))' \
+	  || { echo "Python 3.15 or newer is required. Select an interpreter with: make PYTHON=python3.15 $(MAKECMDGOALS)" >&2; exit 1; }
 	@if ! $(PYTHON) -c 'import venv, ensurepip' 2>/dev/null; then \
 	  package=$$($(PYTHON) -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])'); \
 	  if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
@@ -156,13 +156,10 @@ $(VENV)/.compat-programs: | $(READY)
 	@micromamba create --quiet --yes --prefix "$(abspath $(VENV))/compat" --override-channels --channel conda-forge postgresql=17 kubernetes-server=1.34 seaweedfs=4.18
 	@touch $@
 
-test-platforms: $(DEV) test-conda test-oldest-python ## containers, conda and every supported Python (needs root and Podman)
+test-platforms: $(DEV) test-conda ## containers and conda (needs root and Podman)
 	@$(RUN_STAGE)
 
-.PHONY: test-conda test-oldest-python
-test-oldest-python: ## run make test on Python 3.11, the oldest that is supported
-	@scratch=$$(mktemp -d); trap 'rm -rf "$$scratch"' EXIT; $(MAKE) --no-print-directory test PYTHON=python3.11 VENV="$$scratch/venv"
-
+.PHONY: test-conda
 test-conda: ## run the demo on conda-forge's Python 3.15, which lacks some Linux calls (needs micromamba)
 	@if ! command -v micromamba >/dev/null; then echo "Cannot run test-conda: micromamba is not installed." >&2; [ -z "$${CI:-}" ]; exit; fi; \
 	  scratch=$$(mktemp -d); trap 'rm -rf "$$scratch"' EXIT; \

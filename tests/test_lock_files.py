@@ -69,8 +69,3 @@ def test_runtime_lock_includes_transitive_dependencies() -> None:
                 assert canonicalize_name(dependency.name) in versions, f"{name} requires {dependency}"
 
 
-@pytest.mark.parametrize("lock", ["runtime", "etcd", "installer", "supervisor"])
-def test_hosts_get_the_same_packages_from_every_controller(lock: str) -> None:
-    """The playbooks download these with pip, which evaluates markers for the controller's Python, not the host's."""
-    text = (ROOT / "requirements" / f"{lock}.txt").read_text()
-    assert [line for line in text.splitlines() if re.search(r"python(_full)?_version", line)] == []

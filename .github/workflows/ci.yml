@@ -37,6 +37,9 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v7
+        with:
+          python-version-file: .python-version
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none

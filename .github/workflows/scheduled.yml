@@ -39,6 +39,9 @@ jobs:
         with:
           persist-credentials: false
           fetch-depth: 0 # lab-upgrade exports the previous release
+      - uses: actions/setup-python@v7
+        with:
+          python-version-file: .python-version
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
@@ -51,12 +54,15 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v7
+        with:
+          python-version-file: .python-version
       - run: docker compose up -d
       - run: docker compose run --rm -T bankclient deposit 17 100 # waits for the cluster
       - run: curl --fail --retry 60 --retry-delay 2 --retry-all-errors http://127.0.0.1:3000/api/health
       - run: docker compose run --rm -T bench
       # As root, the browser runs without its sandbox, which Ubuntu's AppArmor policy blocks.
-      - run: sudo python3 -m tests.monitoring.real_grafana http://127.0.0.1:3000 build/dashboards
+      - run: sudo env "PATH=$PATH" python3 -m tests.monitoring.real_grafana http://127.0.0.1:3000 build/dashboards
       - if: failure()
         run: docker compose logs
       - if: always()

@@ -24,7 +24,9 @@ jobs:
       - uses: actions/upload-artifact@v7
         with:
           name: locks
-          path: requirements/*.txt
+          path: |
+            requirements/*.txt
+            requirements/python.json
 
   propose:
     needs: lock
@@ -45,10 +47,10 @@ jobs:
           path: requirements
       - name: Open or update the pull request
         run: |
-          if git diff --quiet -- 'requirements/*.txt'; then exit; fi
+          if git diff --quiet -- 'requirements/*.txt' requirements/python.json; then exit; fi
           title='requirements: upgrade the locked packages'
           git -c user.name='github-actions[bot]' -c user.email='github-actions[bot]@users.noreply.github.com' \
-            commit --message "$title" -- 'requirements/*.txt'
+            commit --message "$title" -- 'requirements/*.txt' requirements/python.json
           git push --force origin "HEAD:refs/heads/$BRANCH"
           if [ -z "$(gh pr list --head "$BRANCH")" ]; then
             gh pr create --head "$BRANCH" --title "$title" --body 'The Upgrade workflow overwrites this branch every week.'
