@@ -27,7 +27,7 @@ class UnbufferedTlsFactory(TLSMemoryBIOFactory):
 class Connection(protocol.Protocol):
     """A connection to the node's client or follower."""
 
-    def __init__(self, node: "Node") -> None:
+    def __init__(self, node: Node) -> None:
         self._node = node
 
     def dataReceived(self, data: bytes) -> None:

@@ -47,7 +47,7 @@ class Plan(NamedTuple):
     request_fraction: float = 1.0
     """The fraction of each workload's requests that etcd's benchmark tool sends."""
 
-    def shrink(self) -> "Plan":
+    def shrink(self) -> Plan:
         """Return a plan that only checks that everything runs."""
         return self._replace(
             seconds=0.2,

@@ -196,7 +196,7 @@ def _run_server(command: list[str], log: Path, probe: Callable[[], object]) -> I
     def is_ready() -> bool:
         try:
             probe()
-        except (URLError, ConnectionError, TimeoutError):
+        except URLError, ConnectionError, TimeoutError:
             return False
         return True
 

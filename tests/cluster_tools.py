@@ -13,7 +13,7 @@ COMMAND_TIMEOUT_S = 240.0
 
 def start(
     program: str, *args: object, cwd: Path | None = None, env: Mapping[str, str] | None = None
-) -> "subprocess.Popen[str]":
+) -> subprocess.Popen[str]:
     """Start a console script with piped standard streams. `env` extends the environment."""
     base_env = {name: value for name, value in os.environ.items() if not name.startswith("PAXOS_") or "TEST" in name}
     return subprocess.Popen(
@@ -29,7 +29,7 @@ def start(
 
 def run(
     program: str, *args: object, text: str = "", cwd: Path | None = None, env: Mapping[str, str] | None = None
-) -> "subprocess.CompletedProcess[str]":
+) -> subprocess.CompletedProcess[str]:
     """Run a console script to completion, with `text` as its standard input."""
     with start(program, *args, cwd=cwd, env=env) as process:
         try:

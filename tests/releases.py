@@ -42,7 +42,7 @@ class Release:
         assert result.returncode == 0, f"{argv}:\n{result.stdout}\n{result.stderr}"
         return result.stdout
 
-    def verify(self, config: Path, releases: Mapping[int, "Release"], format_version: int) -> None:
+    def verify(self, config: Path, releases: Mapping[int, Release], format_version: int) -> None:
         """Check with this release's `paxosctl` that the replicas agree, and each node's release and format."""
         output = self.run("paxosctl", "--config", config, "--timeout=60s", "--json", "verify", "--wait=60s")
         actual = {node["node"]: (node["version"], node["format"]) for node in json.loads(output)["nodes"].values()}

@@ -67,5 +67,3 @@ def test_runtime_lock_includes_transitive_dependencies() -> None:
             marker = dependency.marker
             if not marker or any(marker.evaluate({"extra": extra}) for extra in ("", *extras.get(name, ()))):
                 assert canonicalize_name(dependency.name) in versions, f"{name} requires {dependency}"
-
-

@@ -42,7 +42,7 @@ class Kind(StrEnum):
     PASSWORDS = "passwords"
 
     @classmethod
-    def of(cls, name: str) -> "Kind | None":
+    def of(cls, name: str) -> Kind | None:
         """Return the kind of a file in the directory, or None if it is no secret."""
         if name.endswith(".key"):
             return cls.CA if name == "ca.key" else cls.KEYS

@@ -32,7 +32,7 @@ def inventory_text_problems(sources: Iterable[str], names: Collection[str]) -> l
     for path in _find_files(sources):
         try:
             document = yaml.compose(path.read_bytes(), getattr(yaml, "CSafeLoader", yaml.SafeLoader))
-        except (OSError, yaml.YAMLError):
+        except OSError, yaml.YAMLError:
             continue  # Ansible has accepted the inventory, so this is an INI file, a script, or not a part of it.
         for node, problem in _check_node(document, names, "", set()):
             problems.append(f"{path}:{node.start_mark.line + 1}: {problem}")

@@ -349,7 +349,7 @@ def is_cluster_down(result: Mapping[str, Any]) -> bool:
     """
     try:
         nodes = json.loads(result["stdout"])["nodes"]
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return False
     return not any(status.get("ready") for status in nodes.values())
 

@@ -94,7 +94,7 @@ def _run_git(path: Path, *arguments: str) -> str | None:
     directory = path if path.is_dir() else path.parent
     try:
         result = subprocess.run(["git", "-C", directory, *arguments], capture_output=True, text=True, check=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return None
     return result.stdout.strip()
 

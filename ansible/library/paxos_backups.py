@@ -98,7 +98,7 @@ def find_candidate(directories: set[Path], cluster: str) -> tuple[Candidate | No
     paths = [str(backup.path) for backup in damaged] + [str(path) for _, unreadable in listings for path in unreadable]
     if newest is None:
         return None, paths
-    taken = datetime.fromtimestamp(newest.time_ms / 1000, timezone.utc)  # noqa: UP017 - Python 3.9 has no datetime.UTC
+    taken = datetime.fromtimestamp(newest.time_ms / 1000, timezone.utc)
     return {
         "path": str(newest.path),
         "time": taken.isoformat(timespec="seconds"),

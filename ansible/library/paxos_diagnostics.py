@@ -369,7 +369,7 @@ def collect(params: dict[str, Any]) -> dict[str, Any]:
     started_s = time.time()
     readers = plan_files(params)
     with ThreadPoolExecutor(4) as pool:  # Each command may wait for the same dead node.
-        files = dict(zip(readers, pool.map(collect_file, readers.values())))  # noqa: B905 - Python 3.9
+        files = dict(zip(readers, pool.map(collect_file, readers.values())))
     logs, problems = collect_logs(params)
     return {
         "files": {name: pack([content]) for name, (content, problem) in files.items() if content or not problem},

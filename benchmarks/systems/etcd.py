@@ -146,7 +146,7 @@ class Etcd(EtcdApiSystem):
         try:
             connection.request(method, path, b"{}" if method == "POST" else None)
             response = json.load(connection.getresponse())
-        except (OSError, http.client.HTTPException, ValueError):
+        except OSError, http.client.HTTPException, ValueError:
             return None
         finally:
             connection.close()

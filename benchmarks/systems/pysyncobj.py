@@ -101,7 +101,7 @@ class PySyncObj(System):
         node_by_address = {format_address(self._ports, node): node for node in self._ports}
         return node_by_address.get(leaders.pop() or "") if len(leaders) == 1 else None
 
-    def _request(self, node: int, request: dict[str, str | int | float], timeout_s: float) -> "_Report":
+    def _request(self, node: int, request: dict[str, str | int | float], timeout_s: float) -> _Report:
         with self._connect(node, timeout_s) as connection:
             connection.sendall(msgspec.json.encode(request) + b"\n")
             return _read_report(connection)

@@ -26,7 +26,7 @@ class LatencyProbe:
     sessions: Mapping[int, ResultReceiver] = {}
     read_staleness_ms = 0
 
-    def __init__(self, dial: "Callable[[LatencyProbe], NodeConnection]", now_ns: Callable[[], int]) -> None:
+    def __init__(self, dial: Callable[[LatencyProbe], NodeConnection], now_ns: Callable[[], int]) -> None:
         self.min_latency_ns: int | None = None
         self.done: Deferred[None] = Deferred()
         self._dial = dial

@@ -43,7 +43,7 @@ class Backend(Protocol):
     """Maximum error of node timestamps relative to `now_ns`."""
 
     @property
-    def clock(self) -> "IReactorTime":
+    def clock(self) -> IReactorTime:
         """The reactor to pass to the client library."""
         ...
 
@@ -55,7 +55,7 @@ class Backend(Protocol):
         """Return the factor by which to scale timeouts to allow for a busy host."""
         ...
 
-    def dial(self, address: Address) -> "IStreamClientEndpoint":
+    def dial(self, address: Address) -> IStreamClientEndpoint:
         """Return a client endpoint for a node's address."""
         ...
 

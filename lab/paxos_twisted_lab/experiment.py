@@ -80,7 +80,7 @@ class Reporter:
     is_detailed = False
     """Whether the reporter displays every step, including node statuses."""
 
-    async def attach(self, load: "loads.Load") -> None:
+    async def attach(self, load: loads.Load) -> None:
         """Start observing the clients, before they send their first request."""
 
     def track_step(self, description: str) -> contextlib.AbstractContextManager[object]:
@@ -96,13 +96,13 @@ class Reporter:
     def on_statuses(self, name: str, statuses: Statuses) -> None:
         """Report the status of each node."""
 
-    def on_verified(self, title: str, experiment: "Experiment", checks: Sequence[CheckResult]) -> None:
+    def on_verified(self, title: str, experiment: Experiment, checks: Sequence[CheckResult]) -> None:
         """Report the results of `Experiment.verify`."""
 
-    def on_injected(self, experiment: "Experiment") -> None:
+    def on_injected(self, experiment: Experiment) -> None:
         """Report that a fault has been injected."""
 
-    def on_healed(self, experiment: "Experiment") -> None:
+    def on_healed(self, experiment: Experiment) -> None:
         """Report that a fault has been healed."""
 
 
@@ -113,7 +113,7 @@ class CheckFailedError(Exception):
 class Experiment:
     """One run of an experiment script against one cluster."""
 
-    load: "loads.Load"
+    load: loads.Load
     """The clients. This attribute is set by `start`."""
 
     def __init__(
@@ -155,7 +155,7 @@ class Experiment:
 
     async def start(
         self, clients: int = 3, keys: int = 100, initial_leader: NodeId | None = None, **options: Any
-    ) -> "loads.Load":
+    ) -> loads.Load:
         """Start the nodes, then start clients that run the application's workload.
 
         Args:
@@ -208,7 +208,7 @@ class Experiment:
 
         await self._poll_until(poll, timeout_s, error_message, POLL_INTERVAL_S)
 
-    def sleep(self, seconds: float) -> "Deferred[None]":
+    def sleep(self, seconds: float) -> Deferred[None]:
         """Return a Deferred that fires after `seconds` on the backend's clock."""
         return task.deferLater(self.backend.clock, seconds)
 

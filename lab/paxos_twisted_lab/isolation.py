@@ -85,7 +85,7 @@ class Worker(Generic[Item]):
                 if isinstance(item, WorkerError):
                     raise item
                 yield item
-        except (EOFError, OSError):
+        except EOFError, OSError:
             reason = "was killed"
             with suppress(EOFError, OSError):
                 reason = self._control.recv()

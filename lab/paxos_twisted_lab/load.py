@@ -172,7 +172,7 @@ class Load:
         for client in self.clients:
             client.fill_pipeline()
 
-    def pause(self) -> "Deferred[None]":
+    def pause(self) -> Deferred[None]:
         """Stop sending new requests, and return a Deferred that fires when none are in flight."""
         self.is_paused = True
         return DeferredList([client.when_idle() for client in self.clients]).addCallback(lambda _: None)
@@ -335,7 +335,7 @@ class _Client:
             call.cancel()
         self._think_timers.clear()
 
-    def when_idle(self) -> "Deferred[None]":
+    def when_idle(self) -> Deferred[None]:
         self.cancel()
         done: Deferred[None] = Deferred()
         self._idle_waiters.append(done)
@@ -357,7 +357,7 @@ class _Client:
             self.issued += 1
             self._submit(load.generator.generate(load.rng.random, load.profile, self._process))
 
-    def _submit(self, op: Any, done: "Deferred[Request] | None" = None) -> None:
+    def _submit(self, op: Any, done: Deferred[Request] | None = None) -> None:
         self.in_flight += 1
         self._load.verification_reads += done is not None
 

@@ -160,7 +160,7 @@ class SettingsStatus(msgspec.Struct, frozen=True):
     session_ttl_slots: int
 
     @classmethod
-    def from_state(cls, settings: ReplicatedSettings) -> "SettingsStatus":
+    def from_state(cls, settings: ReplicatedSettings) -> SettingsStatus:
         """Return the current values of `settings`."""
         return cls(settings.state_quota_bytes // 2**20, settings.session_ttl_slots)
 
@@ -176,7 +176,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     etcd: str = ""
 
     @classmethod
-    def from_member_info(cls, member: MemberInfo) -> "MemberStatus":
+    def from_member_info(cls, member: MemberInfo) -> MemberStatus:
         """Convert a member from the form used by reconfiguration commands."""
         return cls(*msgspec.structs.astuple(member))
 
@@ -367,7 +367,7 @@ class AdminClient:
         self.timeout_s = timeout_s
         """The timeout for each socket operation."""
 
-    def with_timeout(self, timeout_s: float) -> "AdminClient":
+    def with_timeout(self, timeout_s: float) -> AdminClient:
         """Return a copy of this client with a different timeout."""
         api = copy(self)
         api.timeout_s = timeout_s
@@ -442,7 +442,7 @@ class AdminClient:
             return escape_strings(json.loads(response.read(RESPONSE_BYTES_MAX) or b"{}"))
 
     @contextmanager
-    def post_streaming(self, name: str, body: Mapping[str, Any]) -> Iterator["http_client.HTTPResponse"]:
+    def post_streaming(self, name: str, body: Mapping[str, Any]) -> Iterator[http_client.HTTPResponse]:
         """POST `body` to `/admin/<name>` and yield the response for incremental reading.
 
         Any `OSError` that escapes the `with` block is reported as a network failure, so the caller must handle disk
@@ -463,7 +463,7 @@ class AdminClient:
             return response.read(RESPONSE_BYTES_MAX)
 
     @contextmanager
-    def _request(self, method: str, path: str, body: bytes | None = None) -> Iterator["http_client.HTTPResponse"]:
+    def _request(self, method: str, path: str, body: bytes | None = None) -> Iterator[http_client.HTTPResponse]:
         """Send a request and yield a successful response, converting failures to `NodeError`."""
         address = self.address
         if address is None:

@@ -121,7 +121,7 @@ class _StagedChecker(Generic[Op, Result]):
             failure = self._shrink(failure)
         return Verdict(Outcome.VIOLATION, stage, steps, self._describe(failure))
 
-    def _shrink(self, failure: "_FailedSearch[Op, Result]") -> "_FailedSearch[Op, Result]":
+    def _shrink(self, failure: _FailedSearch[Op, Result]) -> _FailedSearch[Op, Result]:
         """Remove keys from the counterexample as long as the violation persists."""
         for key in failure.dead_end.keys[:SHRINK_KEYS_MAX]:
             remaining_keys = [other for other in failure.dead_end.keys if other != key]
@@ -131,7 +131,7 @@ class _StagedChecker(Generic[Op, Result]):
 
     def _check_projection(
         self, keys: Sequence[Hashable], max_steps: int
-    ) -> "tuple[_FailedSearch[Op, Result] | None, bool]":
+    ) -> tuple[_FailedSearch[Op, Result] | None, bool]:
         """Check the projection of the history onto `keys`.
 
         Returns:
@@ -191,7 +191,7 @@ class _StagedChecker(Generic[Op, Result]):
         """Return whether every operation accesses exactly one key, so that keys can be checked independently."""
         return all(len(self.model.keys(operation.op, operation.result)) == 1 for operation in self.operations)
 
-    def _describe(self, failure: "_FailedSearch[Op, Result]") -> Violation[Op, Result]:
+    def _describe(self, failure: _FailedSearch[Op, Result]) -> Violation[Op, Result]:
         dead_end, tasks = failure.dead_end, failure.tasks
         target = tasks[dead_end.task_id].origin
         return Violation(

@@ -172,7 +172,7 @@ _T = TypeVar("_T")
 class _Path(NamedTuple, Generic[_T]):
     """A linked list of the operations that led to a configuration, most recent first."""
 
-    parent: "_Path[_T] | None"
+    parent: _Path[_T] | None
     operation: _T
     changed: bool
 
@@ -518,7 +518,7 @@ def _find_predecessors(pending: Iterable[PendingOp[Op, Result]]) -> dict[int, in
     return predecessors
 
 
-def _leads_to(path: "_Path[PendingOp[Op, Result]] | None", target: PendingOp[Op, Result]) -> bool:
+def _leads_to(path: _Path[PendingOp[Op, Result]] | None, target: PendingOp[Op, Result]) -> bool:
     """Return whether every write on `path` is linked to `target` by shared keys, so that none can be postponed."""
     keys = set(target.keys)
     while path is not None:

@@ -126,7 +126,7 @@ class GlobalOptions:
         self._configs: dict[Path, Config] = {}
         self._callers: dict[Path, CallerIdentity | None] = {}
 
-    def update(self, config: Path | None, output: str | None, timeout: float | None) -> "GlobalOptions":
+    def update(self, config: Path | None, output: str | None, timeout: float | None) -> GlobalOptions:
         """Merge in the options that are not None, and return self."""
         values = {"config": config, "output": output, "timeout": timeout}
         self._values |= {name: value for name, value in values.items() if value is not None}

@@ -86,7 +86,7 @@ def _read_targets(file: Path, cluster: str) -> ScrapeTargets:
         return {int(entry["labels"]["node"]): str(entry["targets"][0]) for entry in entries}
     except FileError as error:
         fail(f"{error}. It is not a Prometheus target file. Nothing was changed" if error.line else str(error))
-    except (LookupError, TypeError, ValueError):
+    except LookupError, TypeError, ValueError:
         fail(f"{file} is not a Prometheus target file. Nothing was changed")
 
 

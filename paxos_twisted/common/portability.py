@@ -132,7 +132,7 @@ def read_first_ephemeral_port() -> int:
     """Return the lowest port that the system assigns to outgoing connections."""
     try:
         return int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text(encoding="ascii").split()[0])
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return _DEFAULT_FIRST_EPHEMERAL_PORT
 
 
@@ -226,7 +226,7 @@ def find_memory_limit(proc: Path = Path("/proc/self")) -> MemoryLimit | None:
 def _find_host_limits() -> Iterator[MemoryLimit]:
     try:  # The sandbox of the systemd unit hides /proc/meminfo.
         size_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    except (ValueError, OSError):
+    except ValueError, OSError:
         return
     if size_bytes > 0:
         yield MemoryLimit(size_bytes, "the host's memory")

@@ -18,7 +18,7 @@ def format_time(time_ms: float, timespec: Timespec = "seconds") -> str:
     """
     try:
         return (_EPOCH + timedelta(milliseconds=time_ms)).astimezone().isoformat(timespec=timespec)
-    except (OverflowError, ValueError):  # Credentials that are meant never to expire can outlast the year 9999.
+    except OverflowError, ValueError:  # Credentials that are meant never to expire can outlast the year 9999.
         return f"@{time_ms // 1000:.0f}"  # Unix seconds, as date(1) writes them.
 
 

@@ -222,7 +222,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         listen: Address | None = None,
         http: Address | None = None,
         etcd_listen: Address | None = None,
-    ) -> "Config":
+    ) -> Config:
         """Return a copy with one node's command-line overrides applied.
 
         Raises:
@@ -266,7 +266,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         resolved_members |= {node: old for node, old in cached.items() if old.address != resolved_members[node].address}
         return tuple(resolved_members[node] for node in ids) if len(resolved_members) == len(ids) else ()
 
-    def with_members(self, node_id: int, member_infos: Sequence[MemberInfo]) -> "Config":
+    def with_members(self, node_id: int, member_infos: Sequence[MemberInfo]) -> Config:
         """Return a copy with the given membership, keeping the local settings of node `node_id`.
 
         If that node is not a member, the configuration is returned unchanged.

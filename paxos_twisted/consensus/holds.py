@@ -64,7 +64,7 @@ class Hold:
         assert 0 <= wait.allowances <= ALLOWANCES_MAX
         self._ends_ms[wait.allowances] = max(self._ends_ms.get(wait.allowances, 0), since_ms + wait.fixed_ms)
 
-    def include(self, other: "Hold") -> None:
+    def include(self, other: Hold) -> None:
         """Hold at least for as long as `other` does now."""
         for allowances, end_ms in other._ends_ms.items():
             self.extend(0, Wait(end_ms, allowances))

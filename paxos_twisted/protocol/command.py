@@ -241,7 +241,7 @@ def is_valid_run(body: Run, count: int) -> bool:
         return False
     try:
         _raw_decoder.decode(wrap_in_array(body, count))
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return False
     return True
 

@@ -32,7 +32,7 @@ def to_json_line(payload: bytes) -> bytes:
     """
     try:
         return msgspec.json.encode(msgspec.msgpack.decode(payload)) + b"\n"
-    except (TypeError, msgspec.DecodeError):
+    except TypeError, msgspec.DecodeError:
         return _convert_any(payload) + b"\n"
 
 

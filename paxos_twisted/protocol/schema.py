@@ -29,7 +29,7 @@ class Shape(msgspec.Struct, array_like=True, frozen=True):
     """A scalar type such as "int", a container such as "list", or the `repr` of the value of an `Enum` member."""
     name: str = ""
     """The name of the field or the `Enum` member."""
-    parts: "tuple[Shape, ...]" = ()
+    parts: tuple[Shape, ...] = ()
     """The fields, items, alternatives or members."""
     is_optional: bool = False
     """Whether the field has a default."""

@@ -164,7 +164,7 @@ def check_key_pairs(directory: Path) -> None:
         key_file = file.with_suffix(".key")
         try:
             key = serialization.load_pem_private_key(read_pem(key_file), None)
-        except (TypeError, ValueError, UnsupportedAlgorithm):
+        except TypeError, ValueError, UnsupportedAlgorithm:
             continue  # Its owner may have taken it away or encrypted it.
         if file.stem != CA_NAME and key.public_key() != _read_chain(file)[0].public_key():
             raise IdentityError(f"{key_file} does not match {file}; {RENEW_HINT}")
@@ -226,7 +226,7 @@ def _make_host_name(host: str) -> x509.GeneralName:
 def _is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True
 

@@ -79,7 +79,7 @@ def make_node(
     environ: Mapping[str, str] | None = None,
     on_failure: Callable[[str], object] | None = None,
     runtime_options: RuntimeOptions = DEFAULT_RUNTIME_OPTIONS,
-) -> "NodeService":
+) -> NodeService:
     """Create a node's service tree without starting it. See `docs/embedding.md`.
 
     By default, the node has no process-wide effects. This function blocks on the disk and on name resolution. It
@@ -254,7 +254,7 @@ class NodeService(MultiService):
         Service.startService(self)
         Deferred.fromCoroutine(self._start()).addErrback(self._on_start_failed).chainDeferred(self.startup)
 
-    def when_ready(self) -> "Deferred[None]":
+    def when_ready(self) -> Deferred[None]:
         """Return a cancelable Deferred that fires when the node can serve, or fails with `NodeStoppedError`."""
         return Deferred.fromCoroutine(self._wait_until_ready())
 
@@ -302,7 +302,7 @@ class NodeService(MultiService):
             listener.stopService()
         self.peers.stopService()
 
-    def stopService(self) -> "Deferred[None]":
+    def stopService(self) -> Deferred[None]:
         """Stop accepting requests, transfer leadership, flush pending writes and close the store.
 
         Returns:

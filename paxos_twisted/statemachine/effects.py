@@ -68,6 +68,6 @@ def checksum_effects(seed: int, outcome: Any, undo_log: Sequence[UndoEntry]) -> 
                 encoded = _encode((table.name, key) if row is ABSENT else (table.name, key, row))
                 if previous is ABSENT or row is ABSENT or encoded != _encode((table.name, key, previous)):
                     checksum += crc32(encoded, seed)
-    except (TypeError, ValueError, OverflowError):  # An unvalidated result or row cannot be encoded on any replica.
+    except TypeError, ValueError, OverflowError:  # An unvalidated result or row cannot be encoded on any replica.
         return 0
     return checksum

@@ -650,7 +650,7 @@ class ReplicatedState:
             SESSION_COUNTERS_TABLE_ID: self.sessions.counters,
         }
 
-    def begin_snapshot(self) -> "SnapshotBuilder":
+    def begin_snapshot(self) -> SnapshotBuilder:
         """Start a copy-on-write snapshot of the state as of slot `applied`."""
         return SnapshotBuilder(self, self.applied)
 
@@ -691,7 +691,7 @@ class ReplicatedState:
         loader.verify(digest)
         self.install_from(loader)
 
-    def install_from(self, loader: "SnapshotLoader") -> None:
+    def install_from(self, loader: SnapshotLoader) -> None:
         """Replace the state with the contents of a loader whose snapshot has been verified."""
         for table_id, table in self.tables().items():
             table.replace_contents(loader.tables.pop(table_id))
@@ -880,7 +880,7 @@ class StateDigest:
         self.table_hashes: dict[int, blake3] = {}
         """The hash of each table so far, by ID."""
 
-    def add(self, sections: "list[_Section]") -> None:
+    def add(self, sections: list[_Section]) -> None:
         """Hash the sections of a decoded chunk."""
         for table_id, _, body in sections:
             self.table_hashes.setdefault(table_id, blake3()).update(body)

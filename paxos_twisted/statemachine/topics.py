@@ -60,7 +60,7 @@ class Topics(Generic[Event]):
             """The first position of a new topic."""
         self.events.scope = self.ranges.scope = self.horizon.scope = register(self)
 
-    def __getitem__(self, name: str) -> "Topic[Event]":
+    def __getitem__(self, name: str) -> Topic[Event]:
         topic: Topic[Event] = object.__new__(Topic)
         topic.family = self
         topic.name = f"{self.prefix}{name}"

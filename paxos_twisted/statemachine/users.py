@@ -71,7 +71,7 @@ class User(msgspec.Struct, array_like=True, frozen=True, gc=False):
     postdated_ms: tuple[int, ...] = ()
     """Issue times of revoked certificates that a fast clock dated after `revoked_until_ms`."""
 
-    def revoke_certificates(self, change: UserChange) -> "User":
+    def revoke_certificates(self, change: UserChange) -> User:
         """Return a copy of this row with all existing certificates revoked."""
         revoked_until_ms = max(self.revoked_until_ms, change.time_ms)
         postdated_ms = sorted(

@@ -121,7 +121,7 @@ def read_segments(path: Path) -> Iterator[ArchivedSegment]:
             try:
                 record = _record_decoder.decode(zlib.decompress(data))
                 segment = decode_segment(record.encoded)
-            except (zlib.error, msgspec.DecodeError, SegmentError):
+            except zlib.error, msgspec.DecodeError, SegmentError:
                 return
             if end is not None and end != (segment.log_id, segment.slot):
                 return
@@ -178,7 +178,7 @@ def read_recorded_size(log: Path) -> int | None:
     """
     try:
         return msgspec.json.decode(log.with_suffix(END_SUFFIX).read_bytes(), type=LogEnd).size
-    except (FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
+    except FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError:
         return None
 
 

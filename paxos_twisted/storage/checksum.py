@@ -215,7 +215,7 @@ def _encode_row(value: Any, seed: int) -> bytes:
     return body + crc32(body, seed).to_bytes(4, "big")
 
 
-def _decode_row(row: bytes, seed: int, decoder: "msgspec.msgpack.Decoder[Row]") -> Row:
+def _decode_row(row: bytes, seed: int, decoder: msgspec.msgpack.Decoder[Row]) -> Row:
     body = row[:-CRC_BYTES]
     if crc32(body, seed) != int.from_bytes(row[-CRC_BYTES:], "big") or len(row) <= CRC_BYTES:
         raise ChecksumError("has an invalid checksum")

@@ -264,7 +264,7 @@ def describe_obsolete_format(path: Path) -> str:
     """
     try:
         store_header = database.read_checkpointed_header(path / DATABASE_FILE)
-    except (sqlite3.Error, UnicodeDecodeError, StorageCorruptError):
+    except sqlite3.Error, UnicodeDecodeError, StorageCorruptError:
         return ""
     return f"{path} {describe_incompatibility(store_header.format)}" if store_header.format < OLDEST_FORMAT else ""
 
@@ -290,7 +290,7 @@ def read_format_and_metadata(path: Path) -> tuple[int, NodeMetadata]:
             with DirectoryLock(path):
                 store_header, metadata = _read_header_and_metadata(path)
             return store_header.format, metadata
-    except (OSError, sqlite3.Error, UnicodeDecodeError, StorageCorruptError, ChecksumError):
+    except OSError, sqlite3.Error, UnicodeDecodeError, StorageCorruptError, ChecksumError:
         pass
     return LATEST_FORMAT, NodeMetadata()
 
@@ -309,7 +309,7 @@ def verify_last_commit(path: Path, codec: ChecksumCodec, end_marker: LogEndMarke
     """
     try:
         last_commit = codec.decode_last_commit((path / LAST_COMMIT_FILE).read_bytes())
-    except (FileNotFoundError, ChecksumError):
+    except FileNotFoundError, ChecksumError:
         return LastCommit()
     if last_commit == UNREACHABLE_COMMIT:
         problem = f"{LAST_COMMIT_FILE} records that the database was deleted or replaced while the node was running"

@@ -192,7 +192,7 @@ class SqliteStore:
 
     # Methods for the caller's thread
 
-    def start(self) -> "Future[RecoveryResult]":
+    def start(self) -> Future[RecoveryResult]:
         """Start the writer thread without waiting for recovery.
 
         Returns:
@@ -341,7 +341,7 @@ class SqliteStore:
         """Report an error that follows from lost files as that loss. Otherwise, it would end the process."""
         try:
             yield
-        except (sqlite3.Error, OSError):
+        except sqlite3.Error, OSError:
             with suppress(OSError):
                 self._files.verify()
             raise

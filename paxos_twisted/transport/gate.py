@@ -73,7 +73,7 @@ class _GatedProtocol(ProtocolWrapper):
     transport: Any
     wrappedProtocol: Any
 
-    def __init__(self, factory: "GateFactory", peer: IAddress | None) -> None:
+    def __init__(self, factory: GateFactory, peer: IAddress | None) -> None:
         super().__init__(factory, None)  # type: ignore[arg-type]
         self._peer = peer
         self._gate = factory.gate

@@ -83,7 +83,7 @@ class Handshake:
 
     address: str
     """The source address, as grouped by `group_source`."""
-    lane: "Lane"
+    lane: Lane
     evict: Callable[[], None]
     """Closes the connection, after the scheduler has forgotten it."""
     steps: deque[Step] = field(default_factory=deque)
@@ -95,7 +95,7 @@ class Handshake:
     has_ended: bool = False
 
     @property
-    def source(self) -> "Source":
+    def source(self) -> Source:
         return self.lane, self.address
 
     @property

@@ -211,7 +211,7 @@ class _ServerProtocol(TlsProtocol):
     that input in small pieces, so OpenSSL never sees much more than the limit.
     """
 
-    def __init__(self, factory: "TlsServerFactory", protocol: Any) -> None:
+    def __init__(self, factory: TlsServerFactory, protocol: Any) -> None:
         super().__init__(factory, protocol)
         self._is_plaintext = False
         self._is_authenticated = False

@@ -75,7 +75,7 @@ class _Client(tcp.Client):
     def _take_socket_error(self) -> int:
         try:
             return int(self.getHandle().getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
-        except (OSError, AttributeError):  # Twisted has already closed the socket, or could not create it.
+        except OSError, AttributeError:  # Twisted has already closed the socket, or could not create it.
             return 0
 
 
@@ -153,7 +153,7 @@ class TcpEndpoint:
         self._sockets = SocketFactory(reactor)
         self._address = address
 
-    def connect(self, protocolFactory: Any) -> "Deferred[Any]":
+    def connect(self, protocolFactory: Any) -> Deferred[Any]:
         """Connect, and return a cancelable Deferred of the protocol that the factory builds."""
         attempt = _EndpointFactory(self._reactor, protocolFactory)
         factory: ClientFactory[Any] = attempt

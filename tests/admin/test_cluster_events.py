@@ -25,7 +25,7 @@ class SkewedNode(AdminClient):
     """A node whose clock is ahead by `offset_ms`, with scripted (request, response) latencies in ms."""
 
     def __init__(
-        self, node: int, time: "FakeTime", offset_ms: int = 0, latencies: tuple[tuple[int, int], ...] = ((1, 1),)
+        self, node: int, time: FakeTime, offset_ms: int = 0, latencies: tuple[tuple[int, int], ...] = ((1, 1),)
     ):
         super().__init__(NodeId(node), None, None)
         self.time = time

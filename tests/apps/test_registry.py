@@ -182,7 +182,7 @@ def test_reading_custom_application_backup_requires_config(counter: App, tmp_pat
     )
     (tmp_path / "own.yml").write_text(make_config(0, application=counter.name))
 
-    def run(config: str) -> "subprocess.CompletedProcess[str]":
+    def run(config: str) -> subprocess.CompletedProcess[str]:
         command, env = [Path(sys.executable).with_name("paxosctl"), *command_line.split()], {"PAXOS_CONFIG": config}
         return subprocess.run(command, cwd=tmp_path, env=os.environ | env, capture_output=True, text=True, check=False)
 

@@ -88,7 +88,7 @@ class FakeTransport(StringTransport):
 class FakeNode:
     """A node scripted by the test. `harness.nodes[i]` has node ID i + 1."""
 
-    def __init__(self, harness: "ClientHarness", index: int) -> None:
+    def __init__(self, harness: ClientHarness, index: int) -> None:
         self.harness = harness
         self.node = NodeId(index + 1)
         self.address = Address("10.0.0.1", 7101 + index)
@@ -133,7 +133,7 @@ class FakeNode:
 
     # Actions
 
-    def accept(self) -> "FakeNode":
+    def accept(self) -> FakeNode:
         done, factory = self.pending_dials.pop(0)
         self.transport = FakeTransport(self.harness.clock)
         self.reader = FrameReader(1 << 20)
@@ -146,18 +146,18 @@ class FakeNode:
         self.pending_dials.pop(0)[0].errback(Failure(ConnectionRefusedError()))
         self.harness.clock.advance(0)
 
-    def send(self, *messages: Any) -> "FakeNode":
+    def send(self, *messages: Any) -> FakeNode:
         """Deliver messages to the client in a single read."""
         return self.send_bytes(b"".join(map(encode_message, messages)))
 
-    def send_bytes(self, data: bytes) -> "FakeNode":
+    def send_bytes(self, data: bytes) -> FakeNode:
         assert self.transport is not None
         if not self.transport.is_closed:
             self.transport.protocol.dataReceived(data)
         self.harness.clock.advance(0)
         return self
 
-    def welcome(self, *extra_messages: Any, applied: int = -1, window: int = LIMITS.session_window) -> "FakeNode":
+    def welcome(self, *extra_messages: Any, applied: int = -1, window: int = LIMITS.session_window) -> FakeNode:
         """Accept any pending dial and complete the handshake, delivering `extra_messages` in the same read."""
         if self.pending_dials:
             self.accept()
@@ -175,16 +175,16 @@ class FakeNode:
             *extra_messages,
         )
 
-    def send_result(self, command: Command[Any], balance: int = 7) -> "FakeNode":
+    def send_result(self, command: Command[Any], balance: int = 7) -> FakeNode:
         return self.send(OpReply(command.client, command.seq, BankResult(command.op.account, balance)))
 
-    def redirect(self, command: Command[Any], to: "FakeNode") -> "FakeNode":
+    def redirect(self, command: Command[Any], to: FakeNode) -> FakeNode:
         return self.send(self.make_redirect(to, command.client, command.seq))
 
-    def make_redirect(self, to: "FakeNode", client: Any = 0, seq: int = 0) -> Redirect:
+    def make_redirect(self, to: FakeNode, client: Any = 0, seq: int = 0) -> Redirect:
         return Redirect(client, seq, to.node, str(to.address))
 
-    def send_no_leader(self, command: Command[Any], retry_after_ms: int = 0) -> "FakeNode":
+    def send_no_leader(self, command: Command[Any], retry_after_ms: int = 0) -> FakeNode:
         return self.send(NoLeader(command.client, command.seq, retry_after_ms, "election in progress"))
 
     def close(self) -> None:

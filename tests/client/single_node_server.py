@@ -58,7 +58,7 @@ class FakeCluster:
         self.requests = 0
 
     @property
-    def leader(self) -> "FakeNodePort | None":
+    def leader(self) -> FakeNodePort | None:
         return next((port for port in self.ports if port.mode == "lead"), None)
 
     def handle_command(self, line: str) -> None:

@@ -193,7 +193,7 @@ def test_client_output_is_escaped(app_cli: AppCli) -> None:
         for result in map(make_hostile, result_types):
             try:
                 texts = [app_cli.format_result(op, result), app_cli.format_note(op, result)]
-            except (AssertionError, AttributeError):  # This operation cannot produce this result.
+            except AssertionError, AttributeError:  # This operation cannot produce this result.
                 continue
             formatted_count += 1
             for text in texts:

@@ -83,7 +83,7 @@ def test_archive_has_no_gaps_across_membership_changes(tmp_path: Path, engine: s
     with LocalCluster.create(tmp_path, engine=engine) as cluster, ExitStack() as stack:
         env = {"PAXOS_CONFIG": str(cluster.config.path)}
 
-        def run(program: str, *args: object) -> "subprocess.Popen[str]":
+        def run(program: str, *args: object) -> subprocess.Popen[str]:
             process = stack.enter_context(start(program, *args, env=env))
             stack.callback(process.terminate)
             return process

@@ -161,7 +161,7 @@ class VirtualNetwork:
         wait_until(has_single_holder, f"expected exactly one holder of the virtual IP{self.logs()}")
         return current_holders[0]
 
-    def start_client(self) -> "subprocess.Popen[str]":
+    def start_client(self) -> subprocess.Popen[str]:
         """Start a `bankclient` that knows only the virtual IP and reads commands from a pipe."""
         script = "from paxos_twisted_client.cli.bankclient import main; main()"
         client_args = [
@@ -213,7 +213,7 @@ def cluster(network: VirtualNetwork) -> VirtualNetwork:
     return network
 
 
-def make_deposits(client: "subprocess.Popen[str]", count: int, *, expect_failover: bool = False) -> list[int]:
+def make_deposits(client: subprocess.Popen[str], count: int, *, expect_failover: bool = False) -> list[int]:
     """Make `count` sequential deposits of 1, and return the resulting balances.
 
     Retries are allowed only for the first deposit, and only if `expect_failover` is set.

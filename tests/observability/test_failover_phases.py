@@ -39,7 +39,7 @@ class ObservedNode:
         self.commit = DurationRecorder(self.metrics, self.events).on_commit
         self.events.on_event(LeaderChanged(NodeId(2), Round(1002), "round"))
 
-    def advance_to(self, ms: float) -> "ObservedNode":
+    def advance_to(self, ms: float) -> ObservedNode:
         self.ms = ms
         return self
 

@@ -54,7 +54,7 @@ CLIENT = ClientId(77)
 class FakeHost:
     """Recording fake for one node's disk, network, reply sink and driver host."""
 
-    def __init__(self, cluster: "InMemoryCluster", node: NodeId) -> None:
+    def __init__(self, cluster: InMemoryCluster, node: NodeId) -> None:
         self.cluster = cluster
         self.node = node
         self.connected: set[int] = {CLIENT}

@@ -40,7 +40,7 @@ def config(tmp_path: Path) -> Config:
     return config
 
 
-def wait_for(pump: Pump, deferred: "Deferred[Any]") -> Any:
+def wait_for(pump: Pump, deferred: Deferred[Any]) -> Any:
     results: list[Any] = []
     deferred.addBoth(results.append)
     pump(lambda: results)

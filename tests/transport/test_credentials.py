@@ -25,7 +25,7 @@ class Authority:
     """A CA as another tool would create it, without a SPIFFE URI and with its own kind of key identifier."""
 
     def __init__(
-        self, name: str, key: Any = None, parent: "Authority | None" = None, *, days: int = 900, extension: Any = None
+        self, name: str, key: Any = None, parent: Authority | None = None, *, days: int = 900, extension: Any = None
     ) -> None:
         self.key: Any = key or ec.generate_private_key(ec.SECP384R1())
         self.name = x509.Name.from_rfc4514_string(f"CN={name}")
@@ -40,7 +40,7 @@ class Authority:
         algorithm = None if isinstance(issuer.key, ed25519.Ed25519PrivateKey) else hashes.SHA256()
         self.pem = builder.sign(issuer.key, algorithm).public_bytes(PEM)
 
-    def install(self, directory: Path, *bundle: "Authority", passphrase: bytes = b"") -> None:
+    def install(self, directory: Path, *bundle: Authority, passphrase: bytes = b"") -> None:
         encryption = serialization.BestAvailableEncryption(passphrase) if passphrase else serialization.NoEncryption()
         directory.mkdir(exist_ok=True)
         (directory / "ca.crt").write_bytes(b"".join(authority.pem for authority in bundle or (self,)))

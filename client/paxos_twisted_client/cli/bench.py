@@ -53,13 +53,13 @@ class Trigger:
     command: str
     time_ns: int | None = None
     """The time at which the command started, or None if it has not."""
-    process: "subprocess.Popen[bytes] | None" = field(default=None, repr=False)
+    process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
 
 
 class BenchClient:
     """One load-generating client and its measurements."""
 
-    def __init__(self, bench: "Bench", process: int, pools: Sequence[Pool]) -> None:
+    def __init__(self, bench: Bench, process: int, pools: Sequence[Pool]) -> None:
         self.process = process
         self.pools = pools
         self.sessions = [pool.open_session() for pool in pools]
@@ -188,7 +188,7 @@ class Bench:
         app_cli: AppCli,
         history: HistoryWriter | None = None,
         triggers: Sequence[Trigger] = (),
-        run_command: Callable[[str], "subprocess.Popen[bytes]"] | None = None,
+        run_command: Callable[[str], subprocess.Popen[bytes]] | None = None,
         notify: Callable[[str], object] = lambda text: None,
     ) -> None:
         """Create the clients, assigning each the next `plan.pools_per_client` pools.
@@ -404,7 +404,7 @@ class Bench:
             trigger.process = self._run_command(trigger.command)
 
 
-def run_shell(command: str) -> "subprocess.Popen[bytes]":
+def run_shell(command: str) -> subprocess.Popen[bytes]:
     """Start a shell command in the background, with its output sent to stderr to keep the report clean."""
     stdio: Any = {"stdin": subprocess.DEVNULL, "stdout": 2}
     return subprocess.Popen(command, shell=True, **stdio)

@@ -191,7 +191,7 @@ def _make_address_resolver(
 
 def _start_exporter(
     reactor: Any, bench: Bench, port: int | None, default_port: int | None, file: Path | None, identity: Identity | None
-) -> "MetricsExporter | None":
+) -> MetricsExporter | None:
     """Export the benchmark's metrics. A port in use is an error only if it was requested on the command line."""
     if not (port or default_port or file):
         return None

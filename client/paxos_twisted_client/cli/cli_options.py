@@ -357,7 +357,7 @@ class ClientSettings:
             )
         return target
 
-    def _get_option(self, name: str, param_type: "click.ParamType[Any] | None" = None) -> Any:
+    def _get_option(self, name: str, param_type: click.ParamType[Any] | None = None) -> Any:
         value = self._options.get(name)
         if value is None:
             variable = f"PAXOS_{name.upper()}"

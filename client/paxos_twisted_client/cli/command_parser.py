@@ -22,7 +22,7 @@ class CommandBuilder:
         self.values: dict[str, Any] = {}
 
     @classmethod
-    def from_tokens(cls, app_cli: AppCli, tokens: Sequence[str]) -> "CommandBuilder":
+    def from_tokens(cls, app_cli: AppCli, tokens: Sequence[str]) -> CommandBuilder:
         """Parse a command with some or all of its arguments, or the application's leading argument alone.
 
         Raises:

@@ -100,7 +100,7 @@ def _run(settings: ClientSettings, request: LockRequest, command: Sequence[str])
 class Watchdog:
     """The handle of the watchdog process."""
 
-    def __enter__(self) -> "Watchdog":
+    def __enter__(self) -> Watchdog:
         self._process = subprocess.Popen(
             [sys.executable, "-P", "-m", watchdog.__name__],
             stdin=subprocess.PIPE,
@@ -167,7 +167,7 @@ def _supervise(guard: Watchdog, lock: Lock, ttl: int, command: Sequence[str]) ->
     return status if status >= 0 else EXIT_SIGNAL_BASE - status
 
 
-def _start_job(guard: Watchdog, lock: Lock, command: Sequence[str], deadline_ns: int) -> "subprocess.Popen[bytes]":
+def _start_job(guard: Watchdog, lock: Lock, command: Sequence[str], deadline_ns: int) -> subprocess.Popen[bytes]:
     variables = {"PAXOS_LOCK_TOKEN": str(lock.token), "PAXOS_LOCK_KEY": str(lock.key)}
     if isinstance(lock, Run):
         variables["PAXOS_LOCK_PERIOD"] = str(int(lock.period.timestamp()))
@@ -181,7 +181,7 @@ def _start_job(guard: Watchdog, lock: Lock, command: Sequence[str], deadline_ns:
     )
 
 
-def _handle_stop_signals(handler: "signal._HANDLER") -> None:
+def _handle_stop_signals(handler: signal._HANDLER) -> None:
     for number in STOP_SIGNALS:
         if signal.getsignal(number) is not signal.SIG_IGN:  # As under `nohup`.
             signal.signal(number, handler)

@@ -105,7 +105,7 @@ class ClientGroup(HintingGroup):
 
 
 def build_cli(
-    app_cli: AppCli, load_manual_mode: "Callable[[], manual_mode.ManualModeFactory | None]" = lambda: None
+    app_cli: AppCli, load_manual_mode: Callable[[], manual_mode.ManualModeFactory | None] = lambda: None
 ) -> click.Group:
     """Build the Click group for an application's client, optionally with a custom manual mode."""
 

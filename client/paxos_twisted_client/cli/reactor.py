@@ -43,7 +43,7 @@ def run_reactor(run: Callable[[Any], Coroutine[Any, Any, int]]) -> None:
             exit_codes.append(report_output_error(error))
         raise SystemExit(exit_codes[0])
 
-    def start(reactor: Any) -> "Deferred[None]":
+    def start(reactor: Any) -> Deferred[None]:
         return Deferred.fromCoroutine(main_task(reactor))
 
     try:

@@ -174,7 +174,7 @@ class PromptTerminal:
         else:
             run_in_terminal(show)
 
-    async def _run_prompt(self, session: "PromptSession[str]", text: Any, completer: Completer | None) -> str | None:
+    async def _run_prompt(self, session: PromptSession[str], text: Any, completer: Completer | None) -> str | None:
         kwargs: dict[str, Any] = {} if completer is None else {"completer": completer}
         # Twisted manages the signal handlers. In raw mode, Ctrl-C arrives as a key press anyway.
         prompt = session.prompt_async(text, handle_sigint=False, **kwargs)

@@ -27,7 +27,7 @@ from paxos_twisted.statemachine.topics import Topic
 
 
 @cache
-def _make_decoder(message_type: Any) -> "msgspec.msgpack.Decoder[Any]":
+def _make_decoder(message_type: Any) -> msgspec.msgpack.Decoder[Any]:
     """Build each decoder once, when the client opens. During a call, msgspec could swallow a signal's exception."""
     return msgspec.msgpack.Decoder(message_type)
 

@@ -92,7 +92,7 @@ class ConnectionObserver(Protocol):
         """The staleness bound to send with reads that bypass the log."""
         ...
 
-    def on_open(self, connection: "NodeConnection", leader_hint: Redirect | NoLeader | None) -> None:
+    def on_open(self, connection: NodeConnection, leader_hint: Redirect | NoLeader | None) -> None:
         """Handle a completed handshake.
 
         Args:
@@ -101,7 +101,7 @@ class ConnectionObserver(Protocol):
         """
         ...
 
-    def on_slow_handshake(self, connection: "NodeConnection", text: str, waited_s: float) -> bool:
+    def on_slow_handshake(self, connection: NodeConnection, text: str, waited_s: float) -> bool:
         """Handle a dial timeout after the node has answered with its certificate. Each further timeout repeats this.
 
         Returns:
@@ -109,37 +109,37 @@ class ConnectionObserver(Protocol):
         """
         ...
 
-    def confirm_leader(self, connection: "NodeConnection") -> None:
+    def confirm_leader(self, connection: NodeConnection) -> None:
         """Record that the node is serving requests. This is called before its results are delivered."""
         ...
 
     def on_reply(
-        self, connection: "NodeConnection", reply: RequestRejected | Redirect | NoLeader | OutcomeUnknown
+        self, connection: NodeConnection, reply: RequestRejected | Redirect | NoLeader | OutcomeUnknown
     ) -> None:
         """Handle a reply that carries no result."""
         ...
 
-    def on_events(self, connection: "NodeConnection", events: Events[Any] | Changes) -> None:
+    def on_events(self, connection: NodeConnection, events: Events[Any] | Changes) -> None:
         """Handle events for a subscription or a watch."""
         ...
 
-    def on_members(self, connection: "NodeConnection", members: MembershipUpdate) -> None:
+    def on_members(self, connection: NodeConnection, members: MembershipUpdate) -> None:
         """Handle a membership update."""
         ...
 
-    def on_writable(self, connection: "NodeConnection") -> None:
+    def on_writable(self, connection: NodeConnection) -> None:
         """Resume sending after the transport's write buffer has drained."""
         ...
 
-    def on_stalled(self, connection: "NodeConnection") -> None:
+    def on_stalled(self, connection: NodeConnection) -> None:
         """Prepare for a failover, because the node has been silent for half of the cluster's leader timeout."""
         ...
 
-    def get_oldest_pending_ns(self, connection: "NodeConnection") -> int | None:
+    def get_oldest_pending_ns(self, connection: NodeConnection) -> int | None:
         """Return the send time of the oldest request in flight on `connection`, or None if there is none."""
         ...
 
-    def on_lost(self, connection: "NodeConnection", cause: ReconnectCause, text: str, waited_s: float) -> None:
+    def on_lost(self, connection: NodeConnection, cause: ReconnectCause, text: str, waited_s: float) -> None:
         """Handle a failed dial or a lost connection. This is called at most once, and never after `close`.
 
         Args:

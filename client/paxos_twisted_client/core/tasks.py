@@ -88,7 +88,7 @@ class CancelScope:
 
 
 @coroutine
-def perform(call: Call) -> Generator[Call, None, None]:
+def perform(call: Call) -> Generator[Call]:
     """Suspend the current `Task` until `call` is done."""
     yield call
 

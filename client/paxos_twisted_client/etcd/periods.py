@@ -93,7 +93,7 @@ class PeriodKeeper(LockKeeper):
         key = decode_key(self._record_key)
         try:
             record = msgspec.json.decode(result.kvs[0].value, type=LastRun)
-        except (msgspec.DecodeError, UnicodeError):
+        except msgspec.DecodeError, UnicodeError:
             raise RejectedError("foreign-key", f"the key {key!r} is not the record of a run; delete it") from None
         # One run on a host whose clock is a year ahead would otherwise disable the job for a year, without a message.
         if (ahead_ms := record.period_start_ms - now_ms) > CLOCK_TOLERANCE_MS:

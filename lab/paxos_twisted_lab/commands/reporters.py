@@ -100,7 +100,7 @@ class ProgressReporter(Reporter):
         self._live = Live(console=console, auto_refresh=False, transient=True)
         self._next_line_at = time.monotonic() + PROGRESS_INTERVAL_S
 
-    def __enter__(self) -> "ProgressReporter":
+    def __enter__(self) -> ProgressReporter:
         if self._console.is_terminal:
             self._live.start()
         return self

@@ -99,9 +99,7 @@ def make_python_command() -> list[str]:
     return [sys.executable] if {"", os.getcwd()} & set(sys.path) else [sys.executable, "-P"]
 
 
-def spawn(
-    arguments: Sequence[str], output: Path, *, die_with_parent: bool
-) -> "tuple[subprocess.Popen[bytes], Process]":
+def spawn(arguments: Sequence[str], output: Path, *, die_with_parent: bool) -> tuple[subprocess.Popen[bytes], Process]:
     """Run a Python module in a new session, so that Ctrl-C in the terminal does not reach it.
 
     Args:

@@ -32,7 +32,7 @@ def read_state(directory: Path) -> ClusterState:
     """Read the state file. A missing or corrupt file yields an empty state, so no process will be signaled."""
     try:
         return msgspec.json.decode((directory / PROCESSES_FILENAME).read_bytes(), type=ClusterState)
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         return ClusterState()
 
 

@@ -45,7 +45,7 @@ class MetricsRelay(Resource):
         return self._scrapes
 
 
-def main(reactor: Any, listen: str, channel: str, ca_file: str = "") -> "Deferred[None]":
+def main(reactor: Any, listen: str, channel: str, ca_file: str = "") -> Deferred[None]:
     """Serve on `listen` until the relay is idle."""
     address = parse_address(listen)
     relay = MetricsRelay()  # type: ignore[no-untyped-call]

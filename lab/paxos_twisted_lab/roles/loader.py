@@ -77,7 +77,7 @@ class CustomRole(NamedTuple):
     script: Script
 
     @property
-    def reference(self) -> "CustomRole":
+    def reference(self) -> CustomRole:
         """The built-in role, which has the same interface."""
         return self._replace(cls=self.built_in)
 

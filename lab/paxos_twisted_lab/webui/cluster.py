@@ -58,7 +58,7 @@ def is_cluster_running(directory: Path) -> bool:
     """Return whether `directory` contains a valid cluster with at least one node process."""
     try:
         return bool(LocalCluster(directory, die_with_parent=False).alive())
-    except (ClusterError, ConfigError):
+    except ClusterError, ConfigError:
         return False
 
 
@@ -130,7 +130,7 @@ class _ClusterSession:
             update = msgspec.Raw(await readBody(response).addTimeout(POLL_TIMEOUT_S, self._backend.clock))
         except TimeoutError:
             return  # The browser has its own timeout.
-        except (ConnectError, ConnectionLost, ResponseFailed):
+        except ConnectError, ConnectionLost, ResponseFailed:
             pass
         self._send({"id": request_id, "update": update})
 

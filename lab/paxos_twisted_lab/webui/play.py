@@ -35,7 +35,7 @@ def _name_instances_after_nodes(recording: dict[str, Any]) -> None:
 class LessonSession(ViewSession):
     """The lesson or game of one browser connection."""
 
-    def __init__(self, lessons: Mapping[str, Lesson], sessions: "dict[LessonSession, None]", send: Send) -> None:
+    def __init__(self, lessons: Mapping[str, Lesson], sessions: dict[LessonSession, None], send: Send) -> None:
         self._lessons = lessons
         self._sessions = sessions
         """The sessions that have a game, from least to most recently active."""

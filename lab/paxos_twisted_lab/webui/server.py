@@ -127,7 +127,7 @@ class _ViewResource(Resource):
             return b"access denied: wrong origin, wrong access key or too many connections\n"
         return self._sockets.render_GET(request)
 
-    def buildProtocol(self, request: Request) -> "_ViewProtocol":
+    def buildProtocol(self, request: Request) -> _ViewProtocol:
         return _ViewProtocol(self._access, self._view)
 
 

@@ -293,7 +293,7 @@ class AuctionCli(AppCli):
         is_real = params.pop("real_data", False) or self.has_explicit_auction
         return {"auction": self.auction if is_real else BENCH_AUCTION, "status_share": params.pop("status_share")}
 
-    def make_workload(self, seed: int, process: int, options: Mapping[str, Any]) -> "AuctionWorkload":
+    def make_workload(self, seed: int, process: int, options: Mapping[str, Any]) -> AuctionWorkload:
         return AuctionWorkload(seed, process, options)
 
 

@@ -267,7 +267,7 @@ class ChatCli(AppCli):
         room = self.choose_load_room(real_data=params.pop("real_data", False))
         return {"room": room, "rooms": params.pop("room_count"), "words": params.pop("word_count")}
 
-    def make_workload(self, seed: int, process: int, options: Mapping[str, Any]) -> "ChatWorkload":
+    def make_workload(self, seed: int, process: int, options: Mapping[str, Any]) -> ChatWorkload:
         return ChatWorkload(seed, process, options)
 
 

@@ -379,6 +379,6 @@ def _select(index: KeyIndex | HistoryIndex, key: bytes, range_end: bytes) -> tup
     return stop - start, index.sorted_keys.islice(start, stop)
 
 
-def _find_ranks(keys: "SortedList[bytes]", key: bytes, range_end: bytes) -> tuple[int, int]:
+def _find_ranks(keys: SortedList[bytes], key: bytes, range_end: bytes) -> tuple[int, int]:
     start = keys.bisect_left(key)
     return start, len(keys) if range_end == OPEN_END else max(start, keys.bisect_left(range_end))

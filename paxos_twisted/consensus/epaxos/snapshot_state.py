@@ -27,7 +27,7 @@ class ExecutedSet(msgspec.Struct, array_like=True, frozen=True, gc=False):
         """Return whether the instance is in the set."""
         return slot <= self.prefix[replica] or slot in self.above[replica]
 
-    def covers(self, other: "ExecutedSet") -> bool:
+    def covers(self, other: ExecutedSet) -> bool:
         """Return whether this set is a superset of `other`."""
         return all(
             other_prefix <= prefix or set(range(prefix + 1, other_prefix + 1)) <= set(above)

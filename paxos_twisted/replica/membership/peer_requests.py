@@ -38,7 +38,7 @@ class EpochInfo(NamedTuple):
     """The cluster incarnation to which the epoch belongs."""
 
     @classmethod
-    def after(cls, command: Reconfiguration, forced_recovery_id: str, incarnation: str) -> "EpochInfo":
+    def after(cls, command: Reconfiguration, forced_recovery_id: str, incarnation: str) -> EpochInfo:
         """Describe the epoch that follows a reconfiguration that this node has applied."""
         return cls(
             command.epoch + 1,

@@ -129,7 +129,7 @@ Output: TypeAlias = (
 _AWAITED_OUTPUTS: Final = Request | FinishTurn | WriteTransition | StartEpoch | ReplaceLog | StopForUpgrade
 """The outputs after which a procedure cannot continue by itself."""
 
-Procedure: TypeAlias = Generator[Output, Any, None]
+Procedure: TypeAlias = Generator[Output, Any]
 
 
 class _Handover(NamedTuple):

@@ -86,7 +86,7 @@ class PendingReadIndex:
         """The claim being confirmed, or None if the request went to the leader."""
         self.confirmations: list[NodeId] = []
 
-    def merge(self, earlier: "PendingReadIndex") -> None:
+    def merge(self, earlier: PendingReadIndex) -> None:
         """Take over an earlier request, for which this one's read index is also valid."""
         self.reads[:0] = earlier.reads
         self.peer_requests = earlier.peer_requests | self.peer_requests

@@ -136,7 +136,7 @@ class RequestCodec:
                     unsupported.append((call, Rejection("unsupported", detail=problem)))
                 else:
                     others.append(self.encode(call))
-        except (msgspec.DecodeError, ValueError, TypeError, RecursionError):
+        except msgspec.DecodeError, ValueError, TypeError, RecursionError:
             return [], b""
         if not others:
             return unsupported, b""

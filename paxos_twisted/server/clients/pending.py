@@ -240,7 +240,7 @@ class PendingRequests:
         for channel, replies in batches.items():
             channel.send_batch(replies)
 
-    def send_read_results(self, batch: "ClientReadBatch", results: Sequence[Any]) -> None:
+    def send_read_results(self, batch: ClientReadBatch, results: Sequence[Any]) -> None:
         """Send the results of a read batch, and update the metrics."""
         if self.observer is not None:
             self.observer.on_calls_completed(batch.reads)

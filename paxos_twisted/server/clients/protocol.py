@@ -75,7 +75,7 @@ class ClientProtocol:
         pending: PendingRequests,
         subscriptions: EventSource | None,
         connections: ConnectionRegistry,
-        on_closed: Callable[["ClientProtocol"], object],
+        on_closed: Callable[[ClientProtocol], object],
     ) -> None:
         self.connection = connection
         self.user_id = login.user_id

@@ -48,7 +48,7 @@ def _may_have_written(pid: int, path: Path) -> bool:
         if not own_file.is_absolute() and any(argument.startswith(("-d", "--ru")) for argument in arguments):
             return own_file.name == path.name  # With --rundir, it has left the directory that the name refers to.
         return (directory / own_file).samefile(path)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
     except PermissionError:
         return True

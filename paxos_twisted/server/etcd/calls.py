@@ -33,7 +33,7 @@ class LazyMessage:
     """
 
     message_type: type[Message]
-    generate_parts: Callable[[], Iterator["Part"]]
+    generate_parts: Callable[[], Iterator[Part]]
     """Returns the same content each time. The elements of a repeated field must be in consecutive parts."""
     size: int | None = None
     """The length of the protobuf encoding, once the encoder has needed it."""

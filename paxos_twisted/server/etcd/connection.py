@@ -87,8 +87,8 @@ class EtcdConnection(protocol.Protocol):
         self,
         connections: ConnectionRegistry,
         scheduler: StepScheduler,
-        open_session: Callable[["EtcdConnection", bool], HttpSession],
-        on_closed: Callable[["EtcdConnection"], None],
+        open_session: Callable[[EtcdConnection, bool], HttpSession],
+        on_closed: Callable[[EtcdConnection], None],
     ) -> None:
         self.address = "?"
         self.principal: Principal | None = None

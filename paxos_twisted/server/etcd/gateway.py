@@ -147,7 +147,7 @@ class _WebSocket(_ResponseWriter):
         self._send_frame(self._socket.send(AcceptConnection(scheme if self.token else None)))
         self._socket.receive_data(http.trailing_data[0])
 
-    def process_input(self, call: "_JsonCall") -> bool:
+    def process_input(self, call: _JsonCall) -> bool:
         """Handle one event or read one step of input, and return whether another step could make progress."""
         if call.is_closed and not self.output:
             self._connection.finish_when_sent()

@@ -109,7 +109,7 @@ class _GrpcCall(ServerCall):
         metadata: Mapping[bytes, bytes],
         http: ngh2.Connection,
         stream_id: int,
-        blocked_calls: dict[int, "_GrpcCall"],
+        blocked_calls: dict[int, _GrpcCall],
     ) -> None:
         super().__init__(context, connection, method, metadata)
         self._http = http

@@ -49,7 +49,7 @@ def find_value_end(data: bytearray) -> int | None:
     """Return the length of the JSON value at the start of `data`, or None if it is incomplete or malformed."""
     try:
         return _DECODER.raw_decode(data.decode("latin-1"))[1]
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

@@ -178,7 +178,7 @@ class EtcdService(Service):
         except CannotListenError as error:
             self._lifecycle.fail(f"cannot listen for etcd clients on {self._address}: {describe_network_error(error)}")
 
-    def stopService(self) -> "Deferred[None] | None":
+    def stopService(self) -> Deferred[None] | None:
         """Stop listening and send clients elsewhere. The node closes the connections after it has drained.
 
         Returns:

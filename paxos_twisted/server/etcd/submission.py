@@ -99,7 +99,7 @@ class _Batch(DecodedRequest):
 
     __slots__ = ("_make_run", "cost", "route", "seqs")
 
-    def __init__(self, route: Route, make_run: Callable[["_Batch"], Request | None]) -> None:
+    def __init__(self, route: Route, make_run: Callable[[_Batch], Request | None]) -> None:
         self.route = route
         self.seqs: list[int] = []
         self.cost = 0

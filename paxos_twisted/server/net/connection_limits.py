@@ -68,7 +68,7 @@ class Connection(Protocol):
     """A connection that can be counted, measured and closed."""
 
     address: str
-    pool: "ConnectionLru | None"
+    pool: ConnectionLru | None
     user_id: int
 
     @property

@@ -164,7 +164,7 @@ class ServiceAddress(Service):
             finished, self._hooks_finished = self._hooks_finished, None
             finished.callback(None)
 
-    def _wait_for_hooks(self) -> "Deferred[None]":
+    def _wait_for_hooks(self) -> Deferred[None]:
         """Return a Deferred that fires when all hooks have finished, or after `HOOK_SHUTDOWN_TIMEOUT_S`."""
         finished: Deferred[None] = Deferred()
         if self._running_hook is None:

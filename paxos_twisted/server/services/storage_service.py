@@ -45,7 +45,7 @@ DISK_FULL_RETRY_S: Final = 1.0
 log = Logger()
 
 
-def run_in_thread(reactor: Any, function: Callable[[], Any]) -> "Deferred[Any]":
+def run_in_thread(reactor: Any, function: Callable[[], Any]) -> Deferred[Any]:
     """Run a blocking function in the reactor's thread pool, and return a Deferred of its result."""
     return deferToThreadPool(reactor, reactor.getThreadPool(), function)
 
@@ -132,7 +132,7 @@ class StorageService(Service):
                 await deferLater(self._reactor, DISK_FULL_RETRY_S)
         return None
 
-    def flush_through(self, write_no: int) -> "Deferred[int]":
+    def flush_through(self, write_no: int) -> Deferred[int]:
         """Start the queued writes, and fire with the durable write number once it has reached `write_no`."""
         self._awaited_write = write_no, Deferred()
         self.store.flush()
@@ -149,7 +149,7 @@ class StorageService(Service):
             run_in_thread(self._reactor, self._join_times.save)
         return {str(node): self._join_times.join_times_ms[storage_id] for node, storage_id in members}
 
-    def stopService(self) -> "Deferred[None]":
+    def stopService(self) -> Deferred[None]:
         """Close the store, after any recovery or replacement in progress."""
         super().stopService()
         return self._lock.run(self._close)

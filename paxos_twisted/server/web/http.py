@@ -151,7 +151,7 @@ class HttpEndpoint(Resource):
         _finish_later(request, response.addErrback(self._on_error))
         return NOT_DONE_YET
 
-    def _dispatch(self, request: Request) -> "HttpResponse | Deferred[HttpResponse]":
+    def _dispatch(self, request: Request) -> HttpResponse | Deferred[HttpResponse]:
         if request.postpath:
             return _not_found()
         method = request.method.decode("latin-1")
@@ -290,7 +290,7 @@ class _HttpConnection(ProtocolWrapper):
         self.abortConnection()
 
     @property
-    def _limiting_factory(self) -> "_LimitingFactory":
+    def _limiting_factory(self) -> _LimitingFactory:
         assert isinstance(self.factory, _LimitingFactory)
         return self.factory
 
@@ -393,7 +393,7 @@ class CachedResponse:
     Occasional requests always get a fresh response. Once the budget is exhausted, the previous response is reused.
     """
 
-    def __init__(self, clock: IReactorTime, render: Callable[[], "HttpResponse | Deferred[HttpResponse]"]) -> None:
+    def __init__(self, clock: IReactorTime, render: Callable[[], HttpResponse | Deferred[HttpResponse]]) -> None:
         self._clock = clock
         self._render = render
         self._cached: HttpResponse | None = None
@@ -401,7 +401,7 @@ class CachedResponse:
         """The remaining rendering budget."""
         self._last_request_at = clock.seconds()
 
-    def __call__(self) -> "HttpResponse | Deferred[HttpResponse]":
+    def __call__(self) -> HttpResponse | Deferred[HttpResponse]:
         """Return a fresh or cached response. Time spent waiting for a Deferred is not charged."""
         start = self._clock.seconds()
         self._budget_s = min(self._budget_s + RENDER_TIME_SHARE * (start - self._last_request_at), RENDER_BURST_S)
@@ -434,7 +434,7 @@ class IncrementalCachedResponse(CachedResponse):
         self._generate_chunks = generate_chunks
         self._waiters: list[Deferred[HttpResponse]] = []
 
-    def _start_render(self) -> "Deferred[HttpResponse]":
+    def _start_render(self) -> Deferred[HttpResponse]:
         waiter: Deferred[HttpResponse] = Deferred()
         self._waiters.append(waiter)
         if len(self._waiters) == 1:
@@ -554,12 +554,12 @@ def make_root(
     clock: IReactorTime,
     registry: CollectorRegistry,
     status: StatusProvider,
-    admin: "Mapping[str, _AdminHandler]",
+    admin: Mapping[str, _AdminHandler],
     title: str,
 ) -> Resource:
     """Build the resource tree. See `make_site` for the parameters."""
 
-    def render_status() -> "HttpResponse | Deferred[HttpResponse]":
+    def render_status() -> HttpResponse | Deferred[HttpResponse]:
         result = status.get_status()
         return result.addCallback(json_response) if isinstance(result, Deferred) else json_response(result)
 
@@ -616,7 +616,7 @@ def _denial_response(failure: Failure) -> HttpResponse:
 
 def _handle_with_auth(
     authorizer: RequestAuthorizer | None, handler: HttpHandler, request: Request
-) -> "HttpResponse | Deferred[HttpResponse]":
+) -> HttpResponse | Deferred[HttpResponse]:
     """Call `handler` if the request uses TLS and the caller has read permission."""
     principal, _ = _get_credentials(request)
     if principal is None:
@@ -635,7 +635,7 @@ class _AdminHandler:
         self.action = action
         self.require_tls = require_tls
 
-    def __call__(self, request: Request) -> "HttpResponse | Deferred[HttpResponse]":
+    def __call__(self, request: Request) -> HttpResponse | Deferred[HttpResponse]:
         principal, token = _get_credentials(request)
         if self.require_tls and principal is None:
             return text_response(403, "admin requests require TLS and credentials for this cluster; use paxosctl")
@@ -709,7 +709,7 @@ def _set_headers(request: Request, response: HttpResponse) -> None:
         request.setHeader(name, value)
 
 
-def _finish_later(request: Request, response: "Deferred[HttpResponse]") -> None:
+def _finish_later(request: Request, response: Deferred[HttpResponse]) -> None:
     disconnects: list[Failure] = []
     request.notifyFinish().addErrback(disconnects.append)
 

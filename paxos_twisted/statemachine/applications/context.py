@@ -28,7 +28,7 @@ _LATEST: Final = 0
 class Context:
     """The circumstances of the current request. They are the same on every replica."""
 
-    def __init__(self, request: "Request") -> None:
+    def __init__(self, request: Request) -> None:
         self._request = request
 
     @property
@@ -112,7 +112,7 @@ class Request:
         """Whether any request so far has depended on more than its arguments and the tables."""
         self._encode_call = encode_call
 
-    def use(self) -> "Request":
+    def use(self) -> Request:
         """Record a use of the context, and return this object."""
         if not self.is_active:  # The values are those of an earlier request, which may have been a local query.
             raise RuntimeError(f"{self.scope.method} cannot use the context")

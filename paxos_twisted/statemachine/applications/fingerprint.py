@@ -82,7 +82,7 @@ class _Module:
         """The hash of the file, if it is not Python source."""
         try:
             spec = find_spec(name)
-        except (ImportError, ValueError):
+        except ImportError, ValueError:
             spec = None  # An optional dependency that is not installed, or an attribute that is not a submodule.
         self.package = "" if spec is None else spec.parent
         if spec is None or not spec.has_location:

@@ -70,7 +70,7 @@ class IndirectTables:
             "replicates only the tables that are attributes"
         )
 
-    def describe_obstacle(self, active: "IndirectTables | None", old_format: int, new_format: int) -> str:
+    def describe_obstacle(self, active: IndirectTables | None, old_format: int, new_format: int) -> str:
         """Return why a cluster must not switch to the version that has these tables, or "" if it may.
 
         Args:

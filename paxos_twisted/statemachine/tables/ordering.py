@@ -28,7 +28,7 @@ class KeyRange(NamedTuple):
     start: Any = None
     stop: Any = None
 
-    def within(self, prefix: tuple[Any, ...]) -> "KeyRange":
+    def within(self, prefix: tuple[Any, ...]) -> KeyRange:
         """Return the part of this range whose keys start with `prefix`."""
         if not prefix:
             return self

@@ -284,7 +284,7 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
                 derived.update(key, ABSENT, row)
         return derived
 
-    def extend_rows(self, value_type: type[NewRow]) -> "Table[Key, NewRow]":
+    def extend_rows(self, value_type: type[NewRow]) -> Table[Key, NewRow]:
         """Add fields to the rows. Call this in the `__init__` of a new version of an application.
 
         Existing rows get the defaults of the new fields, and so do those that inherited methods create.
@@ -304,7 +304,7 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         self.replace_contents(self.convert(self))
         return cast("Table[Key, NewRow]", self)
 
-    def convert(self, old: "Table[Key, Any]") -> Self:
+    def convert(self, old: Table[Key, Any]) -> Self:
         """Return a copy of `old` with this table's row type, which must extend that of `old`."""
         table = self.make_empty()
         rows = old._scan(KeyRange())

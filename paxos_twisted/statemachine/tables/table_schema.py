@@ -193,7 +193,7 @@ def decode_untyped(encoded: bytes) -> Any:
     """Decode a valid value without its type, or return None if that is impossible."""
     try:
         return msgspec.msgpack.decode(encoded)
-    except (TypeError, msgspec.DecodeError):  # A dictionary has dataclasses as its keys, which would become unhashable.
+    except TypeError, msgspec.DecodeError:  # A dictionary has dataclasses as its keys, which would become unhashable.
         return None
 
 
@@ -285,7 +285,7 @@ def check_extension(old_type: Any, new_type: Any) -> None:
         try:
             encoded = encode(field.default)
             is_exact = encode(msgspec.msgpack.decode(encoded, type=field.type)) == encoded
-        except (TypeError, msgspec.ValidationError):
+        except TypeError, msgspec.ValidationError:
             is_exact = False
         if not is_exact:
             raise TypeError(f"the new field {new_type.__name__}.{field.name} needs a default of exactly its type")

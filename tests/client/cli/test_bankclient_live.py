@@ -39,7 +39,7 @@ TIMEOUT_S = 60
 class ServerProcess:
     """A running `single_node_server.py` with three fake nodes."""
 
-    process: "subprocess.Popen[str]"
+    process: subprocess.Popen[str]
     ports: list[int]
     control: Path
 
@@ -89,7 +89,7 @@ def make_env(home: Path, **extra_env: str) -> dict[str, str]:
     return base_env | {"HOME": str(home), "NO_COLOR": "1", "COLUMNS": "80", "PAXOS_PLAINTEXT": "1"} | extra_env
 
 
-def run(home: Path, *arguments: str, stdin: str = "", **extra_env: str) -> "subprocess.CompletedProcess[str]":
+def run(home: Path, *arguments: str, stdin: str = "", **extra_env: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [*BANKCLIENT, *arguments],
         input=stdin,
@@ -102,7 +102,7 @@ def run(home: Path, *arguments: str, stdin: str = "", **extra_env: str) -> "subp
     )
 
 
-def run_in_bash(home: Path, line: str) -> "subprocess.CompletedProcess[str]":
+def run_in_bash(home: Path, line: str) -> subprocess.CompletedProcess[str]:
     """Run a Bash command line in which `bankclient` is defined, to test redirections."""
     executable = shlex.join(BANKCLIENT)
     return subprocess.run(
@@ -427,7 +427,7 @@ def test_interrupted_transaction_exits_with_130(server: ServerProcess, tmp_path:
 
 
 def wait_for_traffic(
-    server: ServerProcess, process: "subprocess.Popen[str]", requests: int = 100, hellos: int = 0
+    server: ServerProcess, process: subprocess.Popen[str], requests: int = 100, hellos: int = 0
 ) -> None:
     """Wait until the server has seen enough requests or handshakes, or the client has exited."""
     assert server.process.stdin is not None

@@ -49,7 +49,7 @@ class BenchScenario:
         self.triggered.append((self.bench.answered, command))
         return subprocess.Popen(["true"])
 
-    def run(self, seconds: float = 60.0) -> "BenchScenario":
+    def run(self, seconds: float = 60.0) -> BenchScenario:
         self.bench.start()
         self.harness.clock.advance(0)
         while not self._done and self.harness.clock.seconds() < seconds:

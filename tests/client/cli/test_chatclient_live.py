@@ -26,7 +26,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         yield local_cluster
 
 
-def run_in_bash(cluster: LocalCluster, line: str) -> "subprocess.CompletedProcess[str]":
+def run_in_bash(cluster: LocalCluster, line: str) -> subprocess.CompletedProcess[str]:
     base_env = {name: value for name, value in os.environ.items() if not name.startswith("PAXOS_")}
     return subprocess.run(
         ["bash", "-c", f'chatclient() {{ {CHATCLIENT} "$@"; }}\n{line}'],

@@ -38,7 +38,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         yield local_cluster
 
 
-def run_kvclient(cluster: LocalCluster, *args: object, stdin: bytes = b"") -> "subprocess.CompletedProcess[bytes]":
+def run_kvclient(cluster: LocalCluster, *args: object, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PAXOS_")}
     return subprocess.run(
         [*KVCLIENT, *map(str, args), "--config", str(cluster.config_path)],

@@ -51,7 +51,7 @@ class Client:
             "FORCE_COLOR": "1",
         }
 
-    def run(self, *args: str, stdin: str | bytes = b"", status: int = 0) -> "subprocess.CompletedProcess[bytes]":
+    def run(self, *args: str, stdin: str | bytes = b"", status: int = 0) -> subprocess.CompletedProcess[bytes]:
         data = stdin.encode() if isinstance(stdin, str) else stdin
         result = subprocess.run(
             [*self.argv, *args], input=data, capture_output=True, timeout=TIMEOUT_S, env=self.env, check=False

@@ -102,7 +102,7 @@ def test_job_can_read_the_terminal(cluster: LocalCluster) -> None:
         os.close(terminal)
 
 
-def signal_host(process: "subprocess.Popen[bytes]", number: int) -> None:
+def signal_host(process: subprocess.Popen[bytes], number: int) -> None:
     """Send a signal to the program, its watchdog and its job."""
     process.send_signal(number)
     children = subprocess.run(["pgrep", "-P", str(process.pid)], capture_output=True, check=False).stdout.split()

@@ -37,7 +37,7 @@ def parse_samples(text: str) -> dict[str, float]:
     return {name: float(value) for name, value in lines}
 
 
-def start_bench(cluster: LocalCluster, *args: str) -> "subprocess.Popen[bytes]":
+def start_bench(cluster: LocalCluster, *args: str) -> subprocess.Popen[bytes]:
     command = [*program_argv("bankclient"), "--config", str(cluster.config_path), "--bench", "--no-progress", *args]
     return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
 

@@ -45,7 +45,7 @@ def make_argv(cluster: LocalCluster, line: str) -> list[str]:
     return [program, *([COUNTER] if application == "counter" else []), *options, *line.split()]
 
 
-def run(cluster: LocalCluster, line: str, code: int = 0) -> "subprocess.CompletedProcess[str]":
+def run(cluster: LocalCluster, line: str, code: int = 0) -> subprocess.CompletedProcess[str]:
     result = subprocess.run(
         make_argv(cluster, line), input="y\n", capture_output=True, text=True, timeout=120, env=ENVIRONMENT, check=False
     )

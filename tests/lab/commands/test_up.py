@@ -32,7 +32,7 @@ def local_cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 @contextmanager
-def run_in_background(*args: object, env: dict[str, str] | None = None) -> "Iterator[subprocess.Popen[str]]":
+def run_in_background(*args: object, env: dict[str, str] | None = None) -> Iterator[subprocess.Popen[str]]:
     """Run `paxoscluster` in the background for the duration of the block."""
     process = start("paxoscluster", *args, env=env)
     try:
@@ -126,7 +126,7 @@ def test_failure_is_reported_when_main_thread_exits_first(
     program += "threading.Thread(target=lambda: (time.sleep(1), os._exit(3))).start()\n"
     program += "ctypes.CDLL(None).pthread_exit(None)"
 
-    def spawn(*_: object, **__: object) -> "tuple[subprocess.Popen[bytes], Process | None]":
+    def spawn(*_: object, **__: object) -> tuple[subprocess.Popen[bytes], Process | None]:
         child = subprocess.Popen([sys.executable, "-c", program])
         return child, identify(child.pid)
 

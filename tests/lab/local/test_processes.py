@@ -20,7 +20,7 @@ TIMEOUT_S = 30.0
 
 
 @pytest.fixture
-def child() -> "Iterator[subprocess.Popen[bytes]]":
+def child() -> Iterator[subprocess.Popen[bytes]]:
     """Yield a process that blocks on stdin."""
     with subprocess.Popen(
         [sys.executable, "-c", "input()"], stdin=subprocess.PIPE, stderr=subprocess.DEVNULL
@@ -29,7 +29,7 @@ def child() -> "Iterator[subprocess.Popen[bytes]]":
         process.kill()
 
 
-def test_state_follows_stop_continue_and_kill_signals(child: "subprocess.Popen[bytes]") -> None:
+def test_state_follows_stop_continue_and_kill_signals(child: subprocess.Popen[bytes]) -> None:
     process = identify(child.pid)
     assert process is not None
     assert process.state == RUNNING
@@ -44,7 +44,7 @@ def test_state_follows_stop_continue_and_kill_signals(child: "subprocess.Popen[b
     assert process.state == EXITED
 
 
-def test_zombie_counts_as_exited(child: "subprocess.Popen[bytes]") -> None:
+def test_zombie_counts_as_exited(child: subprocess.Popen[bytes]) -> None:
     process = identify(child.pid)
     assert process is not None
     process.send(SIGKILL)
@@ -60,7 +60,7 @@ def test_zombie_counts_as_exited(child: "subprocess.Popen[bytes]") -> None:
         pytest.param({"boot": "another"}, id="different boot ID"),
     ],
 )
-def test_reused_pid_does_not_match(child: "subprocess.Popen[bytes]", change: dict[str, int | str]) -> None:
+def test_reused_pid_does_not_match(child: subprocess.Popen[bytes], change: dict[str, int | str]) -> None:
     current = identify(child.pid)
     assert current is not None
     stale = msgspec.structs.replace(current, **change)
@@ -85,7 +85,7 @@ def test_unused_pid_counts_as_exited() -> None:
     assert identify(missing.pid) is None
 
 
-def test_wait_times_out_for_running_process(child: "subprocess.Popen[bytes]") -> None:
+def test_wait_times_out_for_running_process(child: subprocess.Popen[bytes]) -> None:
     process = identify(child.pid)
     assert process is not None
     assert not process.wait(0.01)

@@ -44,7 +44,6 @@ SO_RCVBUFFORCE = 33
 """The socket option that lets root exceed the receive buffer limit."""
 
 
-
 def test_power_loss_discards_only_unsynced_writes(run: Run) -> None:
     write = "cd /var/lib/paxosnode-virtual; echo old | tee synced unsynced; sync synced unsynced .;"
     write += "echo new | dd of=synced conv=notrunc,fsync; echo new | dd of=unsynced conv=notrunc; cat unsynced"

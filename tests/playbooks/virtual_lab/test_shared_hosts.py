@@ -67,7 +67,7 @@ class Group:
     directory: Path
 
     @classmethod
-    def create(cls, run: Run, user: str, directory: Path, hosts: tuple[str, ...] = NODES, **variables: Any) -> "Group":
+    def create(cls, run: Run, user: str, directory: Path, hosts: tuple[str, ...] = NODES, **variables: Any) -> Group:
         """Write the group's inventory. The first host also runs the monitoring."""
         common = json.loads(run("inventories/virtual/hosts.py"))["all"]["vars"]
         common |= {"ansible_user": user, "ansible_become": user == "lab", "cluster_test_load_enabled": True}

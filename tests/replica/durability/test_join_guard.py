@@ -46,7 +46,7 @@ class FakeDataDirectory:
         self.records = 0
         self.file_id = "original"
 
-    def copy(self) -> "FakeDataDirectory":
+    def copy(self) -> FakeDataDirectory:
         """Return a copy with a different file ID, as `cp -a` would create."""
         copy = FakeDataDirectory(self.storage_id)
         copy.metadata, copy.records, copy.file_id = self.metadata, self.records, "copy"
@@ -56,7 +56,7 @@ class FakeDataDirectory:
 class FakeNode:
     """A running node with a fake engine, disk and network."""
 
-    def __init__(self, cluster: "FakeCluster", node: NodeId, is_epoch_transition: bool) -> None:
+    def __init__(self, cluster: FakeCluster, node: NodeId, is_epoch_transition: bool) -> None:
         self.cluster, self.node = cluster, node
         self.directory = cluster.directories[node]
         self.events: list[Event] = []

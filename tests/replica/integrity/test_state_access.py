@@ -234,7 +234,7 @@ def get_expected(status: str) -> dict[str, str]:
 def succeeds(request: Callable[[], object]) -> bool:
     try:
         request()
-    except (AdminRequestError, RpcError):
+    except AdminRequestError, RpcError:
         return False
     return True
 

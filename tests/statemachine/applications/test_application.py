@@ -59,7 +59,7 @@ class Replica:
     def digest(self) -> str:
         return compute_snapshot_digest(self.state.applied, list(iter_snapshot_chunks(self.state)))
 
-    def restore(self) -> "Replica":
+    def restore(self) -> Replica:
         copy = Replica(self.cls)
         copy.state.install(self.state.applied, list(iter_snapshot_chunks(self.state)), self.digest())
         return copy

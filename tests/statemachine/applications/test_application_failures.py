@@ -57,7 +57,7 @@ class LineFaultInjector:
         self._file, self._remaining_lines = file, line
         self.has_raised = False
 
-    def __enter__(self) -> "LineFaultInjector":
+    def __enter__(self) -> LineFaultInjector:
         sys.settrace(self._trace)
         return self
 

@@ -21,7 +21,7 @@ from tests.statemachine.helpers import FAILED, OLD_FORMAT
 
 
 class Link(Record):
-    next: "Link | None"
+    next: Link | None
 
 
 def descend(depth: int) -> int:
@@ -191,7 +191,7 @@ def test_every_map_can_be_sent_as_json() -> None:
 class Members:
     """A helper whose method has the same name as one of a list."""
 
-    def __init__(self, application: "Cyclic") -> None:
+    def __init__(self, application: Cyclic) -> None:
         self.application = application
 
     def remove(self, key: int) -> None:

@@ -42,7 +42,7 @@ class ReplicaView(NodeView):
         self.count = 0
         self.barriers = 0
 
-    def copy_from(self, other: "ReplicaView") -> None:
+    def copy_from(self, other: ReplicaView) -> None:
         """Replace the execution state with a copy of that in `other`."""
         self.applied = other.applied
         self.execution_counts = dict(other.execution_counts)

@@ -72,7 +72,7 @@ def scan_for_nondeterminism(definition: type) -> str:
     module = sys.modules[definition.__module__]
     try:
         statements = {_get_name(node): node for node in ast.parse(inspect.getsource(module)).body}
-    except (OSError, TypeError):  # The source is not available.
+    except OSError, TypeError:  # The source is not available.
         return ""
     pending: list[tuple[ast.AST, bool]] = [(ast.Name(definition.__name__), True)]
     while pending:

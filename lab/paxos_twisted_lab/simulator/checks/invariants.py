@@ -81,7 +81,7 @@ class Violation(msgspec.Struct, frozen=True):
     """The request involved, as "client/seq", or as "@" and the arrival time in milliseconds for a stale read."""
 
     @classmethod
-    def from_exception(cls, error: Exception) -> "Violation":
+    def from_exception(cls, error: Exception) -> Violation:
         """Describe any exception that ended a run."""
         if isinstance(error, InvariantError):
             return error.violation
@@ -204,7 +204,7 @@ class Invariants:
         if not self.is_lenient:
             raise InvariantError(invariant, description, slots, rounds)
 
-    def inherit_from(self, previous: "Invariants") -> None:
+    def inherit_from(self, previous: Invariants) -> None:
         """Carry the observed client requests over from the checker of the previous epoch."""
         self.requests = previous.requests
         self.attempts = previous.attempts

@@ -56,7 +56,7 @@ class ReplayProcess:
             process.stdin.write(msgspec.json.encode(job) + b"\n")
             process.stdin.flush()
             return msgspec.json.decode(process.stdout.readline(), type=Verdict)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return Verdict(import_error="the process has exited")
 
     def stop(self) -> None:

@@ -85,7 +85,7 @@ def search(roles: Sequence[CustomRole]) -> SearchResult:
     return result
 
 
-def _run_in_parallel(seeds: range) -> Generator[str, None, None]:
+def _run_in_parallel(seeds: range) -> Generator[str]:
     """Yield the invariant that each run violates. Raise `RoleError` if a worker dies, which a pool does not report."""
     others = set(multiprocessing.active_children())
     with make_worker_pool(min(os.cpu_count() or 1, JOBS_MAX)) as pool:

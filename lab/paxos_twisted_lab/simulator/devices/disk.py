@@ -53,7 +53,7 @@ class DiskImage(msgspec.Struct):
     transition: bytes | None = None
     format: int = LATEST_FORMAT
 
-    def copy(self) -> "DiskImage":
+    def copy(self) -> DiskImage:
         """Return an independent copy."""
         return msgspec.structs.replace(self, rows=dict(self.rows), chunks=dict(self.chunks))
 
@@ -451,7 +451,7 @@ class SimDisk:
         )
         self.image.metadata = ChecksumCodec(CLUSTER, self.node, storage_id).encode_metadata(metadata)
 
-    def swap(self, other: "SimDisk") -> None:
+    def swap(self, other: SimDisk) -> None:
         """Exchange the contents of two closed disks."""
         self.image, other.image = other.image, self.image
 

@@ -27,7 +27,7 @@ class Host(Protocol):
     is_running: bool
     """Whether a process is listening. It may be paused."""
 
-    def accept(self, socket: "SimSocket") -> None:
+    def accept(self, socket: SimSocket) -> None:
         """Attach a protocol to a new connection."""
         ...
 
@@ -83,7 +83,7 @@ class Pipe:
 class SimSocket:
     """One end of a connection, implementing a subset of `ITCPTransport` and `IPushProducer`."""
 
-    peer: "SimSocket"
+    peer: SimSocket
     protocol: Any
 
     def __init__(

@@ -46,7 +46,7 @@ class Wan(msgspec.Struct, frozen=True):
     """The backlog at which a sender drops further messages."""
 
     @classmethod
-    def generate(cls, rng: Random, nodes: int) -> "Wan":
+    def generate(cls, rng: Random, nodes: int) -> Wan:
         """Draw a network with round trips of up to 600 ms, whose sites are either all alike or all different."""
         sites = [Site(rng.choice((0, 0, 20, 75, 100, 150)), rng.choice((5, 5, 10, 100))) for _ in range(nodes)]
         return cls(
@@ -69,7 +69,7 @@ class Wan(msgspec.Struct, frozen=True):
         """The time that committing a membership change takes, with which the operator paces its requests."""
         return 4 * self.round_trip_ms + self.transfer_ms(MEMBER_BYTES * len(self.sites))
 
-    def make_path(self, scheduler: Scheduler, src: NodeId, dst: NodeId) -> "Path":
+    def make_path(self, scheduler: Scheduler, src: NodeId, dst: NodeId) -> Path:
         """Create the path from `src` to `dst`."""
         first, second = self.sites[src - 1], self.sites[dst - 1]
         site = Site(first.delay_ms + second.delay_ms, min(first.mbit_per_s, second.mbit_per_s))

@@ -67,7 +67,7 @@ class FaultMix(msgspec.Struct, frozen=True, kw_only=True):
     snapshot_load: float = 1.5
     """A node is down while the others compact. It then loads their snapshot slowly, and another fault strikes."""
 
-    def randomize(self, rng: random.Random, extra_rng: random.Random) -> "FaultMix":
+    def randomize(self, rng: random.Random, extra_rng: random.Random) -> FaultMix:
         """Return a mix with each fault randomly disabled or rescaled, so that runs differ in kind (swarm testing).
 
         Some weights come from `extra_rng`, so that they do not affect the other values derived from the seed.

@@ -18,7 +18,7 @@ class Tuning(NamedTuple):
     snapshot_interval_slots: int
     uses_read_index: bool
 
-    def vary(self, rng: random.Random) -> "Tuning":
+    def vary(self, rng: random.Random) -> Tuning:
         """Return a copy in which each value is varied independently."""
         durations = {
             name: max(int(value * rng.choice((0.7, 1, TIMEOUT_FACTOR_MAX))), DURATION_MS_MIN)

@@ -478,18 +478,18 @@ class SimNode:
 
         self.dispatch(self._in_this_epoch(notify))
 
-    def can_reach(self, other: "SimNode") -> bool:
+    def can_reach(self, other: SimNode) -> bool:
         """Return whether this node can reach the admin API of `other`."""
         return other is not self and other.driver is not None and not self._is_silent(other)
 
-    def _is_silent(self, other: "SimNode") -> bool:
+    def _is_silent(self, other: SimNode) -> bool:
         """Return whether a request to `other` would time out instead of being answered or refused."""
         is_cut = self._env.network.is_cut
         return other is not self and (
             other.is_paused or not other.is_powered or is_cut(other.node, self.node) or is_cut(self.node, other.node)
         )
 
-    def accepts_peer(self, peer: "SimNode") -> bool:
+    def accepts_peer(self, peer: SimNode) -> bool:
         """Return whether `peer` dials this node and its handshake succeeds. Both learn of an epoch mismatch."""
         if self.driver is None or self.node not in peer.local_node.members:
             return False

@@ -92,7 +92,7 @@ class _WatchedRange:
     known_from: int
     """The position from which `matches` is complete."""
     matches: list[int] = field(default_factory=list)
-    idle: dict["Watcher", None] = field(default_factory=dict)
+    idle: dict[Watcher, None] = field(default_factory=dict)
     """The watchers that have received all dispatched changes."""
     watcher_count: int = 0
 
@@ -128,7 +128,7 @@ class Watcher:
     start_revision: int
     position: int
     """The next position to examine. It is not advanced while the watcher is idle."""
-    wake: Callable[["Watcher"], None]
+    wake: Callable[[Watcher], None]
     wants_puts: bool = True
     wants_deletes: bool = True
     previous_after: float = inf
@@ -273,7 +273,7 @@ class StreamResources(NamedTuple):
     users: UserTable
     budget: SharedBudget
     """The node's memory budget for watchers."""
-    schedule: Callable[["BaseWatchStream"], None]
+    schedule: Callable[[BaseWatchStream], None]
     """Requests a call of `deliver`."""
 
 

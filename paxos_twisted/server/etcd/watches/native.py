@@ -40,7 +40,7 @@ class _NativeCall:
         self._remove = remove
 
     @property
-    def caller(self) -> "_NativeCall":
+    def caller(self) -> _NativeCall:
         return self
 
     @property

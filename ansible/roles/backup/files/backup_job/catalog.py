@@ -57,7 +57,7 @@ def read_backup(path: Path) -> Backup | None:
     """Return what a file's header says, or None if it has none."""
     try:
         with gzip.open(path) as file:
-            header = dict(zip(HEADER_FIELDS, _decode_scalars(_read_record(file)[4:])))  # noqa: B905 - Python 3.9
+            header = dict(zip(HEADER_FIELDS, _decode_scalars(_read_record(file)[4:])))
     except READ_ERRORS:
         return None
     fields: list[Any] = [header.get(name) for name in Backup._fields[1:]]
