@@ -87,7 +87,7 @@ def _walk(path: str | Path, *, claim: bool) -> Iterator[tuple[Path, os.stat_resu
                 part.mkdir(0o700 if os.geteuid() else 0o711)  # Root's services run under other accounts.
         try:
             status = part.lstat()
-        except FileNotFoundError, NotADirectoryError, PermissionError:
+        except (FileNotFoundError, NotADirectoryError, PermissionError):
             if claim and _is_public(directory):  # Its owner has just removed it, and could put it back.
                 raise
             return

@@ -39,7 +39,7 @@ def read_data_identity(directory: str) -> DataIdentity | None:
             # Tolerate a file that is shorter than its header states, as it is during a checkpoint.
             connection.execute("PRAGMA writable_schema = ON")
             (row,) = connection.execute("SELECT row FROM meta WHERE name = 'about'").fetchone() or (None,)
-    except sqlite3.Error, UnicodeDecodeError:
+    except (sqlite3.Error, UnicodeDecodeError):
         return None
     if not isinstance(row, bytes) or len(row) <= CHECKSUM_BYTES:
         return None
