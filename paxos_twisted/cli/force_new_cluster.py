@@ -26,7 +26,8 @@ from paxos_twisted.admin.admin_client import (
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options, print_json, select_nodes
 from paxos_twisted.cli.point_in_time import format_instant
-from paxos_twisted.cli.revocations import Revocation, apply_revocation, apply_revocation_file, find_revocations
+from paxos_twisted.cli.revocations import Revocation, apply_revocation, apply_revocation_file
+from paxos_twisted.cli.stored_revocations import find_revocations
 from paxos_twisted.common.incarnation import derive_incarnation, extract_start_ms
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Slot
 from paxos_twisted.config.config import Config

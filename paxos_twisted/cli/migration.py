@@ -24,7 +24,7 @@ from paxos_twisted.statemachine.replicated_state import ENGINE_STATE_ID, compute
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.tables.row_validation import RowValidator
 from paxos_twisted.statemachine.tables.table import EncodedRows
-from paxos_twisted.storage.backup import collect_rows
+from paxos_twisted.storage.snapshot_rows import collect_rows
 
 _UNCHANGED_APPLICATIONS: Final = ("bank", "etcd", "kv")
 """The built-in applications whose tables still have the same IDs and encodings."""

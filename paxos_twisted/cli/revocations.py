@@ -5,10 +5,9 @@ outside its state: in the rest of an archive, in the unusable part of a log, and
 """
 
 import time
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta
@@ -18,8 +17,7 @@ from paxos_twisted.common.incarnation import extract_start_ms
 from paxos_twisted.common.limits import REVOKED_ISSUE_TIMES_MAX
 from paxos_twisted.common.principal import NODE, OPERATOR
 from paxos_twisted.config.config import Config
-from paxos_twisted.consensus.records import LogRecord, ViewLogRecord, payload_size
-from paxos_twisted.protocol.command import UserChange, split_run
+from paxos_twisted.protocol.command import UserChange
 from paxos_twisted.security.identity import (
     REVOCATION_FILE,
     IdentityError,
@@ -28,13 +26,10 @@ from paxos_twisted.security.identity import (
     read_issue_times,
     read_revoked_nodes,
 )
-from paxos_twisted.statemachine.replicated_state import TOKENS_TABLE_ID, USERS_TABLE_ID, ReplicatedState
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.users import User, UserTable
-from paxos_twisted.storage.backup import collect_rows
 
 _TimeMs = Annotated[int, Meta(ge=0, lt=1 << 53)]
-_decode_user_change: Final = msgspec.msgpack.Decoder(UserChange).decode
-_USER_CHANGE_TAG: Final = msgspec.msgpack.encode(UserChange.__struct_config__.tag)
 
 
 class Revocation(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -79,33 +74,6 @@ def apply_revocation(state: ReplicatedState, name: str, revocation: Revocation, 
     if not users.is_known(name):
         fail(f"cannot keep the certificates of {name} revoked, because the cluster has too many user names")
     return f"{name} stays deleted" if exists and is_deleted else f"the credentials of {name} stay revoked"
-
-
-def load_users(chunks: Iterable[bytes]) -> UserTable:
-    """Load only the users and their tokens from the chunks of a snapshot."""
-    users = UserTable()
-    for table_id, rows in collect_rows(chunks, (USERS_TABLE_ID, TOKENS_TABLE_ID)).items():
-        (users.table if table_id == USERS_TABLE_ID else users.tokens).load(rows)
-    users.rebuild_indexes()
-    return users
-
-
-def find_user_changes(body: bytes, count: int) -> Iterator[tuple[int, UserChange]]:
-    """Yield the user changes in a run, each with its index. This needs no code of the application."""
-    for index, command in enumerate(split_run(body, count)):
-        if command.startswith(_USER_CHANGE_TAG, 1):  # The tag follows the array's one-byte header.
-            with suppress(msgspec.DecodeError):
-                yield index, _decode_user_change(command)
-
-
-def find_revocations(records: Iterable[LogRecord]) -> Iterator[tuple[int, UserChange]]:
-    """Yield the commands in a log that revoke credentials, each with its slot."""
-    for record in records:
-        run: Any = record.record if isinstance(record, ViewLogRecord) else record
-        if payload_size(run):
-            for index, change in find_user_changes(run.values, run.count):
-                if change.kind in ("revoke", "delete"):
-                    yield run.slot + index, change
 
 
 def carry_over_revocations(state: ReplicatedState, later: UserTable) -> list[str]:

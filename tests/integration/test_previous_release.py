@@ -3,6 +3,7 @@
 If both releases have the same format, finalizing changes nothing. Some tests therefore start from format 8 as well.
 """
 
+import json
 import os
 import re
 import shutil
@@ -14,6 +15,7 @@ from http.client import HTTPSConnection
 from pathlib import Path
 
 import pytest
+import yaml
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.security.identity import load_credentials
@@ -304,3 +306,21 @@ def take_snapshot(cluster: LocalCluster, node: NodeId) -> None:
     cluster.wait_until(
         lambda: (snapshot := api.status().snapshot) is not None and snapshot.slot >= slot, 60, "no snapshot was taken"
     )
+
+
+def test_playbooks_read_the_revocations_of_an_old_node(old_release: Release, tmp_path: Path) -> None:
+    """destroy.yml and restore.yml must save them, although that release cannot list them."""
+    root = Path(__file__).parents[2]
+    role = root / "ansible/roles/cluster"
+    paths = yaml.safe_load((role / "vars/main.yml").read_text())["cluster_revocation_modules"]
+    sources = json.dumps([(path, (root / path).read_text()) for path in paths])
+    with closing(create_cluster(old_release, tmp_path / "cluster", {})) as cluster:
+        start_nodes(cluster, old_release)
+        for command in (("add", "ann"), ("delete", "ann")):
+            old_release.run("paxosctl", "--config", cluster.config_path, "user", *command)
+        node = cluster.config.node(cluster.leader())
+        arguments = map(str, (node.data_dir, cluster.config.cert_dir, node.id, node.http))
+        argv = [old_release.python, "-IBc", (role / "files/read_revocations.py").read_text(), *arguments]
+        assert subprocess.check_output(argv, input=sources, text=True).startswith("ann deleted ")
+        cluster.stop(node.id)
+        assert subprocess.check_output(argv, input=sources, text=True).startswith("ann deleted ")

@@ -1,43 +1,67 @@
 """Upgrade a cluster that the playbooks of the previous release deployed, while the clients of both releases write."""
 
+from collections.abc import Iterator
+
 import pytest
 
-from tests.playbooks.virtual_lab.helpers import SECRETS, Run, parse_recap, playbook
+from tests.playbooks.virtual_lab.helpers import ANSIBLE, SECRETS, Run, parse_recap, playbook
 from tests.releases import CountingLoad, Release
 
-pytestmark = [pytest.mark.stage("lab-upgrade"), pytest.mark.usefixtures("old_cluster")]
+pytestmark = pytest.mark.stage("lab-upgrade")
 
 CONFIG = SECRETS / "client/cluster.yml"
 NODES = (1, 2, 3)
 
+CUSTOM_SOURCE = ANSIBLE.parent / "tests/format_sensitive_application.py"
+APPLICATIONS = {
+    "bank": (),
+    "custom": ("-e", f"cluster_application=sensitive cluster_application_source={CUSTOM_SOURCE}"),
+}
 
-@pytest.fixture(scope="module")
-def old_cluster(run: Run, old_release: Release) -> None:
-    """Deploy with the old checkout. upgrade.yml does not change the monitoring, so leave that out."""
+
+@pytest.fixture(scope="module", params=APPLICATIONS)
+def application(request: pytest.FixtureRequest, run: Run, old_release: Release) -> Iterator[tuple[str, ...]]:
+    """Deploy with the old checkout, and yield the application's options. upgrade.yml leaves monitoring alone."""
+    application = APPLICATIONS[request.param]
     program = "env", f"--chdir={old_release.root}/ansible", str(old_release.python.with_name("ansible-playbook"))
     options = "-e", f"cluster_cert_dir={SECRETS}", "--skip-tags=monitoring"
-    run(*program, "-i", "inventories/virtual", "deploy.yml", *options)
+    run(*program, "-i", "inventories/virtual", "deploy.yml", *options, *application)
+    yield application
+    assert "could be read" not in run(*playbook("destroy", "-e", "confirm=virtual", *application))
 
 
-def test_upgrade_and_rollback_under_load(run: Run, old_release: Release, new_release: Release) -> None:
+def find_interpreters(run: Run) -> set[str]:
+    """Return the versions of the Pythons that the nodes' processes run."""
+    command = "sudo /proc/$(systemctl show --property=MainPID --value paxosnode@virtual)/exe --version"
+    return {run("./paxoslab", "ssh", f"node{node}", command).strip().rpartition(".")[0] for node in NODES}
+
+
+def test_upgrade_and_rollback_under_load(
+    run: Run, application: tuple[str, ...], old_release: Release, new_release: Release
+) -> None:
     """The playbook itself fails if a request of its own load fails, or if the leader changes more than once."""
     steps = [
         ((), new_release, old_release.format),
         (("-e", f"cluster_source={old_release.root}"), old_release, old_release.format),
         (("-e", "upgrade_finalize=yes"), new_release, new_release.format),
     ]
+    assert find_interpreters(run) == {"Python 3.11"}
     with CountingLoad(CONFIG, [old_release, new_release], interval_s=0.2) as load:
         with load.paused():
             old_release.verify(CONFIG, dict.fromkeys(NODES, old_release), old_release.format)
         for options, release, format_version in steps:
-            # The benchmark of 0.6.0 changes real accounts, so the playbook does not run it after the rollback.
-            verdict = "none failed" if release is new_release else "Availability was not checked"
-            assert verdict in run(*playbook("upgrade", *options))
+            output = run(*playbook("upgrade", *options, *application))
+            if not application:  # The playbook puts no load on a custom application that has data.
+                # The benchmark of 0.6.0 changes real accounts, so the playbook does not run it after the rollback.
+                assert ("none failed" if release is new_release else "Availability was not checked") in output
             with load.paused():
                 release.verify(CONFIG, dict.fromkeys(NODES, release), format_version)
+            assert find_interpreters(run) == {"Python 3.15"}
+    assert len(run("./paxoslab", "ssh", "node1", "ls /opt/paxos-twisted-virtual/paxos-programs").split()) == 1
 
 
-def test_deployment_from_before_0_5_0_is_refused(run: Run) -> None:
+@pytest.mark.parametrize("application", ["bank"], indirect=True)
+def test_deployment_from_before_0_5_0_is_refused(run: Run, application: tuple[str, ...]) -> None:
     """Such a deployment has no deployment.json, and its directories may lack the cluster's name."""
     run("./paxoslab", "ssh", "node1", "sudo mv /etc/paxosnode-virtual/deployment.json /root")
     run("./paxoslab", "ssh", "node2", "sudo mkdir /etc/paxosnode")

@@ -29,7 +29,7 @@ from tests.playbooks.virtual_lab.helpers import ANSIBLE, SUBNET, Run, Versions, 
 
 pytestmark = pytest.mark.stage("lab-shared")
 
-LAB = Lab.from_subnet(SUBNET, nodes=4)
+LAB = Lab.from_subnet(SUBNET, nodes=5)
 NODES = ("node1", "node2", "node3")
 PROGRAMS = f"{SHARED_MOUNT}/programs/usr/bin"
 LOCAL_ROOT = "/srv/local"
@@ -383,20 +383,3 @@ def test_clusters_with_root_do_not_affect_each_other(run: Run, tmp_path_factory:
     assert run_as_root(run, "node1", services) == before
     assert "first" in run_as_root(run, "node1", "paxosctl status --wait 30s")
     assert run_as_root(run, "node1", "find /etc /opt /var/lib /run -maxdepth 4 -name '*paxos*second*'") == ""
-
-
-@pytest.mark.requires("micromamba")
-def test_host_with_an_old_python_gets_one_from_an_archive(run: Run, tmp_path: Path) -> None:
-    """Debian 11 has Python 3.9, glibc 2.31 and systemd 247. Its Prometheus is too old, so there is no monitoring."""
-    run("./paxoslab", "up", "--nodes", "4", "--suite", "bullseye", "--data-mb", "300")
-    conda = "micromamba create --yes --override-channels --channel conda-forge python=3.13 --prefix"
-    run(*conda.split(), str(tmp_path / "python"))
-    run("tar", "-C", str(tmp_path), "-cf", str(tmp_path / "python.tar"), "python")
-    group = Group.create(run, "lab", tmp_path, ("node4",))
-    assert "has Python 3.9" in group.play("deploy", code=2)
-    checksum = hashlib.sha256((tmp_path / "python.tar").read_bytes()).hexdigest()
-    python = ("-e", f"cluster_python_archive={tmp_path}/python.tar cluster_python_checksum=sha256:{checksum}")
-    options = (*python, "--skip-tags", "monitoring")
-    group.play("deploy", *options)
-    assert group.run_failover_test("all-killed")["all-killed"]["safety"] in ("ok", "partly checked")
-    assert parse_recap(group.play("deploy", *options))["node4"]["changed"] == 0

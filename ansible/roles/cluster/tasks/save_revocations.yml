@@ -17,12 +17,14 @@
           {{ (['runuser', '--user=' ~ cluster_layout.node_account, '--'] if cluster_machine.facts.is_root else [])
              + [cluster_bin ~ '/python', '-IBc', lookup('ansible.builtin.file', 'read_revocations.py'), cluster_node_data, cluster_node_certs,
                 cluster_host.id | string, cluster_host.address | host_port(cluster_host.http_port)] }}
-        stdin: "{{ (cluster_repository ~ '/paxos_twisted') | package_archive }}"
+        stdin: >-
+          {{ cluster_revocation_modules
+             | zip(query('ansible.builtin.file', *([cluster_repository] | product(cluster_revocation_modules) | map('path_join')))) | to_json }}
       register: cluster_reading
       changed_when: false
       failed_when: false
       check_mode: false
-      no_log: true # the input is a megabyte of code
+      no_log: true # the input is pages of code
       when: cluster_machine.facts.data.has_log or cluster_machine.facts.unit.active == 'active'
 
     - name: Add the revocations to the CA's files

@@ -75,6 +75,12 @@ cluster_etcd_urls: >-
      if cluster_application == 'etcd' else [] }}
 cluster_authority: "{{ cluster_secrets_dir }}/ca.crt"
 cluster_authorities: "{{ lookup('ansible.builtin.file', cluster_authority) | certificate_fingerprints if cluster_authority is exists else [] }}"
+# What files/read_revocations.py adds to the previous release. pyproject.toml keeps these in the syntax of its Python.
+cluster_revocation_modules:
+  - paxos_twisted/common/text_input.py
+  - paxos_twisted/security/cutoffs.py
+  - paxos_twisted/storage/snapshot_rows.py
+  - paxos_twisted/cli/stored_revocations.py
 cluster_revocation_files: [ca.revoked, ca.cutoffs]
 # The CA certificate, and those files of revocations that exist.
 cluster_trust: "{{ ['ca.crt'] + [cluster_secrets_dir] | product(cluster_revocation_files) | map('path_join') | select('exists') | map('basename') }}"
