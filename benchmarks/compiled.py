@@ -7,7 +7,7 @@ run in the interpreter, several times more slowly.
 import ctypes
 import platform
 from collections.abc import Callable
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -20,10 +20,8 @@ except ImportError:
 ByteArray = npt.NDArray[np.uint8]
 IntArray = npt.NDArray[np.int64]
 
-Function = TypeVar("Function", bound=Callable[..., Any])
 
-
-def compiled(function: Function) -> Function:
+def compiled[Function: Callable[..., Any]](function: Function) -> Function:
     """Compile `function` on its first call, if numba is installed. Compiled code releases the GIL."""
     return function if numba is None else cast(Function, numba.njit(nogil=True)(function))
 

@@ -1,7 +1,6 @@
 """Retrying of measurements that fail because of a leader change."""
 
 from collections.abc import Callable
-from typing import TypeVar
 
 import click
 
@@ -10,10 +9,8 @@ from benchmarks.load import LoadError
 ATTEMPTS_MAX = 5
 """Maximum number of attempts per measurement."""
 
-T = TypeVar("T")
 
-
-def retry_on_load_error(measure: Callable[[], T]) -> T:
+def retry_on_load_error[T](measure: Callable[[], T]) -> T:
     """Call `measure` until it succeeds, reporting failures on stderr.
 
     Do not use this when the point of the measurement is to detect disruption.

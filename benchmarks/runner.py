@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -20,8 +20,6 @@ from benchmarks.systems.system import System, WireSystem
 from benchmarks.systems.zookeeper import ZooKeeper
 from paxos_twisted.admin.admin_client import NodeError
 from paxos_twisted_lab.backend import ClusterError
-
-SystemT = TypeVar("SystemT", bound=System)
 
 
 class Runner:
@@ -54,7 +52,7 @@ class Runner:
         return [*self.create_ours(timeout_ms=timeout_ms), Etcd(timeout_ms=timeout_ms), ZooKeeper(timeout_ms=timeout_ms)]
 
     @contextmanager
-    def start(self, systems: Sequence[SystemT], *, warm_up: bool = True) -> Iterator[list[SystemT]]:
+    def start[SystemT: System](self, systems: Sequence[SystemT], *, warm_up: bool = True) -> Iterator[list[SystemT]]:
         """Run the systems that are selected and installed, and yield those that started."""
         running = []
         with ExitStack() as stack:

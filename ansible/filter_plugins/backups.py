@@ -1,7 +1,5 @@
 """Jinja filters that choose the hosts, the settings and the newest backup, from the results of paxos_backups."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Jinja filters that compare the hosts' data directories with the inventory, and decide what a restore replaces."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Jinja filters that read files on the controller, and describe files on the hosts for the paxos_files module."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

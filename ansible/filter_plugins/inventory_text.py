@@ -3,8 +3,6 @@
 Ansible reads YAML 1.1, in which `010` is 8 and `3:30` is 210. If a key is repeated, it uses the last value.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path

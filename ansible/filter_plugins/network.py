@@ -1,7 +1,5 @@
 """Jinja filters that plan the test of the connections between the hosts, and explain its failures."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any, TypedDict

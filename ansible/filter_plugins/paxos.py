@@ -3,8 +3,6 @@
 Each `*_problems` filter returns one message per problem, including how to fix it.
 """
 
-from __future__ import annotations
-
 import datetime
 import difflib
 import fnmatch

@@ -5,8 +5,6 @@ secrets, that reinstalls a revoked certificate. These filters compare the three 
 revocations and releases. Each returns the differences in which a host is ahead of the controller.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import time

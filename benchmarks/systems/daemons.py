@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from signal import SIGKILL, Signals
-from typing import TypeVar
 
 from benchmarks.usage import read_usage
 from paxos_twisted_lab.backend import ClusterError
@@ -21,8 +20,6 @@ LOG_LINES_SHOWN = 8
 
 PINNED_DIR = Path(sys.prefix) / "peers"
 """Directory in which `make bench` installs the versions pinned in `benchmarks/systems/pinned`."""
-
-Value = TypeVar("Value")
 
 
 class Daemons:
@@ -77,7 +74,7 @@ class Daemons:
         """Kill all nodes. Their data is discarded, so no graceful shutdown is needed."""
         self.kill(*self._children)
 
-    def wait_for(
+    def wait_for[Value](
         self, probe: Callable[[], Value | None], error_message: str, seconds: float = READY_TIMEOUT_S
     ) -> Value:
         """Poll `probe` until it returns a value other than None, and return that value.

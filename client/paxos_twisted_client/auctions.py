@@ -16,10 +16,10 @@ from paxos_twisted.apps.auction.operations import Auctions as ListAuctions
 from paxos_twisted.apps.auction.state_machine import AuctionEvent, AuctionList, AuctionStatus, BidResult
 from paxos_twisted_client.client import BaseClient
 from paxos_twisted_client.exceptions import PaxosError, make_rejection
-from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
+from paxos_twisted_client.runners import AnyRunner, runner_iterator, runner_method
 
 
-class AuctionClient(BaseClient[Runner]):
+class AuctionClient[Runner: AnyRunner](BaseClient[Runner]):
     """A client for auctions. Starting or closing an auction requires the `auctioneer` permission."""
 
     @runner_method

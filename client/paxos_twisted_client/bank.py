@@ -6,10 +6,10 @@ from paxos_twisted.apps.bank.error_messages import format_bank_error
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, BankOp, BankResult
 from paxos_twisted_client.client import BaseClient
 from paxos_twisted_client.exceptions import RejectedError, make_rejection
-from paxos_twisted_client.runners import Runner, runner_method
+from paxos_twisted_client.runners import AnyRunner, runner_method
 
 
-class BankClient(BaseClient[Runner]):
+class BankClient[Runner: AnyRunner](BaseClient[Runner]):
     """A client for the bank. Amounts are integers in the smallest currency unit."""
 
     @runner_method

@@ -8,10 +8,10 @@ from paxos_twisted.apps.chat.message_ids import derive_message_id
 from paxos_twisted.apps.chat.operations import History, Post, Rooms
 from paxos_twisted.apps.chat.state_machine import ChatMessage, Page, Posted, RoomList, RoomSummary
 from paxos_twisted_client.client import BaseClient
-from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
+from paxos_twisted_client.runners import AnyRunner, runner_iterator, runner_method
 
 
-class ChatClient(BaseClient[Runner]):
+class ChatClient[Runner: AnyRunner](BaseClient[Runner]):
     """A client for the chat. Each message has a permanent, consecutive position in its room."""
 
     @runner_method

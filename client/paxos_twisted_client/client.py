@@ -1,11 +1,9 @@
 """The base class of all library clients, and the client for custom applications."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator, Callable, Coroutine
 from copy import copy
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, Self, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Self, overload
 
 import msgspec
 
@@ -22,7 +20,7 @@ from paxos_twisted_client.exceptions import (
     RejectedError,
     make_rejection,
 )
-from paxos_twisted_client.runners import P, Runner, T, runner_iterator, runner_method
+from paxos_twisted_client.runners import AnyRunner, runner_iterator, runner_method
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -34,7 +32,7 @@ if TYPE_CHECKING:
 _subscribe_decoder = msgspec.msgpack.Decoder(Subscribe)
 
 
-class BaseClient(Generic[Runner]):
+class BaseClient[Runner: AnyRunner]:
     """Base class for application clients.
 
     Methods block, return a coroutine or return a Deferred, depending on how the client was opened. Any request can
@@ -171,19 +169,19 @@ class BaseClient(Generic[Runner]):
         return RejectedError(result.reason, result.text) if isinstance(result, Declined) else None
 
 
-class Client(BaseClient[Runner]):
+class Client[Runner: AnyRunner](BaseClient[Runner]):
     """A client for a custom application."""
 
     @overload
-    def call(
+    def call[**P, T](
         self: Client[BlockingRunner], method: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T: ...
     @overload
-    def call(
+    def call[**P, T](
         self: Client[AsyncioRunner], method: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[Any, Any, T]: ...
     @overload
-    def call(
+    def call[**P, T](
         self: Client[TwistedRunner], method: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> Deferred[T]: ...
     def call(self, method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

@@ -1,13 +1,11 @@
 """The library's entry point, `connect`, and the context managers that open a client."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypedDict, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, Unpack, cast, overload
 
 from paxos_twisted.api import Application
 from paxos_twisted.apps.registry import APPLICATIONS, App, find_application, load_class
@@ -43,12 +41,8 @@ CLIENT_CLASSES: Final[dict[str, Any]] = {
     "auction": AuctionClient,
 }
 
-BlockingClientT = TypeVar("BlockingClientT")
-AsyncioClientT = TypeVar("AsyncioClientT")
-TwistedClientT = TypeVar("TwistedClientT")
 
-
-class Connection(Generic[BlockingClientT, AsyncioClientT, TwistedClientT]):
+class Connection[BlockingClientT, AsyncioClientT, TwistedClientT]:
     """A context manager that opens a client.
 
     Use `with` for blocking calls, `async with` for asyncio, or `async with connection.with_reactor(reactor)` for
@@ -137,7 +131,7 @@ class Connection(Generic[BlockingClientT, AsyncioClientT, TwistedClientT]):
         )
 
 
-class TwistedConnection(Generic[TwistedClientT]):
+class TwistedConnection[TwistedClientT]:
     """An asynchronous context manager that opens a client on the caller's reactor."""
 
     def __init__(

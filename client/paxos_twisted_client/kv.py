@@ -22,10 +22,10 @@ from paxos_twisted.apps.kv.state_machine import (
 )
 from paxos_twisted_client.client import BaseClient
 from paxos_twisted_client.exceptions import RejectedError, make_rejection
-from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
+from paxos_twisted_client.runners import AnyRunner, runner_iterator, runner_method
 
 
-class KVClient(BaseClient[Runner]):
+class KVClient[Runner: AnyRunner](BaseClient[Runner]):
     """A client for the key-value store. Keys are strings and values are bytes; string values are encoded as UTF-8."""
 
     @runner_method

@@ -3,11 +3,9 @@
 Every method is a coroutine that awaits only its runner's `perform`. See `paxos_twisted_client.adapters`.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Protocol, cast, overload
 
 if TYPE_CHECKING:  # A program imports only the framework that it uses.
     from twisted.internet.defer import Deferred
@@ -16,45 +14,39 @@ if TYPE_CHECKING:  # A program imports only the framework that it uses.
     from paxos_twisted_client.adapters.blocking import BlockingRunner
     from paxos_twisted_client.adapters.twisted import TwistedRunner
 
-P = ParamSpec("P")
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
-
-Runner = TypeVar("Runner", "BlockingRunner", "AsyncioRunner", "TwistedRunner")
+type AnyRunner = BlockingRunner | AsyncioRunner | TwistedRunner
 
 
-class HasRunner(Protocol[T_co]):
+class HasRunner[T](Protocol):
     """An object whose runner type determines the return types of its methods."""
 
     @property
-    def runner(self) -> T_co: ...
+    def runner(self) -> T: ...
 
 
-class RunnerMethod(Protocol[P, T_co]):  # type: ignore[misc]  # Deferred is invariant, but these Deferreds are only read.
+class RunnerMethod[**P, T](Protocol):
     """A method that returns a value, a coroutine or a Deferred, depending on the client's runner."""
 
     @overload
-    def __get__(self, client: HasRunner[BlockingRunner], owner: Any = None) -> Callable[P, T_co]: ...
+    def __get__(self, client: HasRunner[BlockingRunner], owner: Any = None) -> Callable[P, T]: ...
     @overload
-    def __get__(
-        self, client: HasRunner[AsyncioRunner], owner: Any = None
-    ) -> Callable[P, Coroutine[Any, Any, T_co]]: ...
+    def __get__(self, client: HasRunner[AsyncioRunner], owner: Any = None) -> Callable[P, Coroutine[Any, Any, T]]: ...
     @overload
-    def __get__(self, client: HasRunner[TwistedRunner], owner: Any = None) -> Callable[P, Deferred[T_co]]: ...
+    def __get__(self, client: HasRunner[TwistedRunner], owner: Any = None) -> Callable[P, Deferred[T]]: ...
 
 
-class RunnerIterator(Protocol[P, T_co]):
+class RunnerIterator[**P, T](Protocol):
     """A method that returns a blocking or asynchronous iterator, depending on the client's runner."""
 
     @overload
-    def __get__(self, client: HasRunner[BlockingRunner], owner: Any = None) -> Callable[P, Iterator[T_co]]: ...
+    def __get__(self, client: HasRunner[BlockingRunner], owner: Any = None) -> Callable[P, Iterator[T]]: ...
     @overload
-    def __get__(self, client: HasRunner[AsyncioRunner], owner: Any = None) -> Callable[P, AsyncIterator[T_co]]: ...
+    def __get__(self, client: HasRunner[AsyncioRunner], owner: Any = None) -> Callable[P, AsyncIterator[T]]: ...
     @overload
-    def __get__(self, client: HasRunner[TwistedRunner], owner: Any = None) -> Callable[P, AsyncIterator[T_co]]: ...
+    def __get__(self, client: HasRunner[TwistedRunner], owner: Any = None) -> Callable[P, AsyncIterator[T]]: ...
 
 
-def runner_method(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> RunnerMethod[P, T]:
+def runner_method[**P, T](method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> RunnerMethod[P, T]:
     """Decorate a coroutine method so that it runs through the client's runner."""
 
     @wraps(method)
@@ -64,7 +56,7 @@ def runner_method(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]])
     return cast(RunnerMethod[P, T], wrapper)
 
 
-def runner_iterator(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> RunnerIterator[P, T]:
+def runner_iterator[**P, T](method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> RunnerIterator[P, T]:
     """Decorate an asynchronous generator method so that it is iterated through the client's runner."""
 
     @wraps(method)

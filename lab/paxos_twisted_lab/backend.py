@@ -6,7 +6,7 @@ processes, on remote hosts and in the simulator, provided that the backend suppo
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar, runtime_checkable
+from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable
 
 from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.checker.failover.model import Event
@@ -20,9 +20,6 @@ from paxos_twisted_lab.host_load import HostSample
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
-
-
-Value = TypeVar("Value")
 
 
 class ClusterError(Exception):
@@ -121,7 +118,7 @@ class Backend(Protocol):
         """The directory for histories, logs and reports."""
         ...
 
-    def run(self, script: Callable[[], Awaitable[Value]]) -> Value:
+    def run[Value](self, script: Callable[[], Awaitable[Value]]) -> Value:
         """Run the event loop until `script` completes, and return its result."""
         ...
 

@@ -16,14 +16,12 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from multiprocessing import Pipe
 from multiprocessing.connection import Connection
-from typing import Final, Generic, Self, TypeVar
+from typing import Final, Self
 
 import psutil
 
 from paxos_twisted.common.portability import adopt_orphans, die_with_parent
 from paxos_twisted.common.sanitize import escape_control_chars
-
-Item = TypeVar("Item")
 
 POLL_INTERVAL_S: Final = 0.25
 ERROR_CHARS_MAX: Final = 500
@@ -33,7 +31,7 @@ class WorkerError(Exception):
     """A worker raised an exception, exited early or exceeded a limit."""
 
 
-class Worker(Generic[Item]):
+class Worker[Item]:
     """An iterable whose items are produced in another process. Use it as a context manager.
 
     The process has no terminal and no standard streams. It is killed with all its descendants when the context or the

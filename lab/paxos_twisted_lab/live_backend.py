@@ -23,7 +23,7 @@ from paxos_twisted.config.config import Config
 from paxos_twisted.observability.traces.trace_types import TraceBatch, TraceLine
 from paxos_twisted.security.identity import load_client_identity
 from paxos_twisted.transport.transport import TcpEndpoint
-from paxos_twisted_lab.backend import ClusterError, Value
+from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.faults import LEADER_TRANSFER, Fault, build_message_rules
 from paxos_twisted_lab.host_load import HostSample, sample_host
 from paxos_twisted_lab.local import maintenance
@@ -129,7 +129,7 @@ class LiveBackend:
             except NodeError as error:
                 raise ClusterError(f"node {node}: {error}") from error
 
-    def run(self, script: Callable[[], Awaitable[Value]]) -> Value:
+    def run[Value](self, script: Callable[[], Awaitable[Value]]) -> Value:
         """Run the global reactor until `script` completes, and return its result.
 
         Raises:

@@ -19,7 +19,7 @@ from paxos_twisted.admin.admin_client import AdminClient, NodeStatus
 from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import DiskState
-from paxos_twisted_lab.backend import ClusterError, Value
+from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.faults import (
     CLOCK_SKEW,
     DISK_FULL,
@@ -159,7 +159,7 @@ class LocalBackend(LiveBackend):
         """Return the admin clients of the nodes that are running and not paused."""
         return [self.apis[node] for node in self.config.members if self.cluster.state(node) == RUNNING]
 
-    async def _run_admin_command(self, name: str, command: Callable[[], Value]) -> Value:
+    async def _run_admin_command[Value](self, name: str, command: Callable[[], Value]) -> Value:
         """Run an admin command, possibly during a fault. If it fails under a fault, retry it once after healing."""
         overlap = self.overlap_scheduler.choose(name, self.config.members)
 

@@ -6,7 +6,7 @@ The nodes and the client are the production code, on the simulator's network and
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import product
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, Final, cast
 
 from paxos_twisted.api import Application
 from paxos_twisted.apps.registry import App, load_class
@@ -30,9 +30,6 @@ from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
 from paxos_twisted_lab.simulator.world.clients import dial
 from paxos_twisted_lab.simulator.world.cluster import SimCluster
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 WAIT_MS: Final = 30_000
 """Virtual time for which a test waits for an event or a leader."""
 
@@ -50,7 +47,7 @@ class Cluster:
         self._wait_until(simulation.is_serving)
         self._client = self.connect()
 
-    def call(self, method: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def call[**P, T](self, method: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Call a command or query as the operator. See `Client.call`."""
         return self._client.call(method, *args, **kwargs)
 

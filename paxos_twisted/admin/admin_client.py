@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from copy import copy
 from pathlib import Path
 from threading import Lock
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -47,8 +47,6 @@ TIMEOUT_S: Final = 2.0
 
 RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
 """Maximum number of bytes read from a non-streaming response."""
-
-Value = TypeVar("Value")
 
 
 class NodeError(Exception):
@@ -451,7 +449,7 @@ class AdminClient:
         with self._request("POST", f"/admin/{name}", msgspec.json.encode(body)) as response:
             yield response
 
-    def _get_json(self, path: str, response_type: type[Value]) -> Value:
+    def _get_json[Value](self, path: str, response_type: type[Value]) -> Value:
         try:
             return msgspec.convert(escape_strings(msgspec.json.decode(self.get(path))), response_type, str_keys=True)
         except msgspec.DecodeError as error:
@@ -539,7 +537,9 @@ def make_admin_clients(
     return {node.id: AdminClient(node.id, node.http, timeout_s, caller, config.tunnel) for node in config.nodes}
 
 
-def query_all(apis: Iterable[AdminClient], query: Callable[[AdminClient], Value]) -> dict[NodeId, Value | NodeError]:
+def query_all[Value](
+    apis: Iterable[AdminClient], query: Callable[[AdminClient], Value]
+) -> dict[NodeId, Value | NodeError]:
     """Run `query` against all nodes concurrently and return each node's result or error."""
     clients = list(apis)
 

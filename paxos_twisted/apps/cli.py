@@ -8,7 +8,7 @@ import inspect
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property, partial
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 import click
 import msgspec
@@ -36,8 +36,6 @@ BUILTIN_COMMANDS: Final = {
     "quit": "exit (or press Ctrl-D)",
 }
 """Commands that manual mode provides for every application, with their help text."""
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 def is_inherited_from_env(context: click.Context, option: click.Parameter) -> bool:
@@ -327,7 +325,7 @@ class AppCli:
         """
         return op
 
-    def add_command_options(self, command: Function) -> Function:
+    def add_command_options[Function: Callable[..., Any]](self, command: Function) -> Function:
         """Add application-specific options to a subcommand.
 
         Args:
@@ -339,7 +337,7 @@ class AppCli:
         """
         return command
 
-    def add_bench_options(self, command: Function) -> Function:
+    def add_bench_options[Function: Callable[..., Any]](self, command: Function) -> Function:
         """Decorate the top-level Click callback with application-specific options of class `BenchOption`.
 
         Args:

@@ -104,7 +104,7 @@ def _convert_parts(info: inspect.Type, value: Any, convert: _Converter) -> Any:
     if isinstance(value, list) and isinstance(info, inspect.CollectionType):
         return [convert(info.item_type, item) for item in value]
     if isinstance(value, list) and isinstance(info, inspect.TupleType) and len(value) == len(info.item_types):
-        return list(map(convert, info.item_types, value))
+        return list(map(convert, info.item_types, value, strict=True))
     if isinstance(value, dict) and isinstance(info, inspect.DictType):
         return {key: convert(info.value_type, item) for key, item in value.items()}
     if isinstance(value, dict) and (types := {field.encode_name: field.type for field in getattr(info, "fields", ())}):

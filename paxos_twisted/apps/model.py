@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Hashable, Sequence
 from functools import cached_property
-from typing import Any, Generic, Literal, Protocol, TypeVar, runtime_checkable
+from typing import Any, Literal, Protocol, runtime_checkable
 
 import msgspec
 
@@ -11,9 +11,6 @@ from paxos_twisted.apps.struct_json import StructDecoder, to_json
 from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
 from paxos_twisted.statemachine.applications.application import Application
 from paxos_twisted.statemachine.state_machine import StateMachine, get_union_members
-
-Op = TypeVar("Op")
-Result = TypeVar("Result")
 
 State = tuple[Hashable, ...]
 """The values of an operation's keys, in the order returned by `Model.keys`."""
@@ -25,7 +22,7 @@ class NotCheckedError(Exception):
     """A model cannot tell whether a history is correct. The message gives the reason."""
 
 
-class Operation(msgspec.Struct, Generic[Op, Result], gc=False):
+class Operation[Op, Result](msgspec.Struct, gc=False):
     """A client request in a history, from invocation to completion."""
 
     process: int
@@ -48,7 +45,7 @@ class Operation(msgspec.Struct, Generic[Op, Result], gc=False):
     end_line: int = 0
 
 
-class Model(Protocol[Op, Result]):
+class Model[Op, Result](Protocol):
     """A sequential specification whose state maps keys to values.
 
     An indivisible object has one key, while a bank has one per account. Narrower footprints make the search space
@@ -131,7 +128,7 @@ class RankedModel(Protocol):
         ...
 
 
-class CheckerModel(ABC, Generic[Op, Result]):
+class CheckerModel[Op, Result](ABC):
     """Base class for an application's `Model`, with JSON conversion and formatting.
 
     The default conversion and formatting methods work for operations and results that are plain structs.

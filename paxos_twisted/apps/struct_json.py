@@ -10,12 +10,9 @@ from collections.abc import Callable, Container, Iterator
 from functools import cache
 from itertools import cycle
 from math import inf, isinf
-from types import UnionType
-from typing import Any, Generic, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Union, get_args, get_origin, get_type_hints
 
 import msgspec
-
-Value = TypeVar("Value", bound=msgspec.Struct)
 
 Json = dict[str, object]
 
@@ -42,7 +39,7 @@ def to_kebab_case(name: str) -> str:
     return "".join(f"-{letter.lower()}" if letter.isupper() and i else letter.lower() for i, letter in enumerate(name))
 
 
-class StructDecoder(Generic[Value]):
+class StructDecoder[Value: msgspec.Struct]:
     """A decoder for the output of `to_json`."""
 
     def __init__(self, *structs: type[Value]) -> None:
@@ -83,7 +80,7 @@ def escape_field(field: str) -> str:
 def _list_members(hint: Any) -> tuple[Any, ...]:
     if hasattr(hint, "__supertype__"):  # A `NewType`.
         return _list_members(hint.__supertype__)
-    is_union = get_origin(hint) in (Union, UnionType)
+    is_union = get_origin(hint) is Union
     return tuple(member for part in get_args(hint) for member in _list_members(part)) if is_union else (hint,)
 
 

@@ -1,9 +1,8 @@
 """Human-readable explanations of linearizability violations."""
 
 from collections.abc import Sequence
-from typing import Generic
 
-from paxos_twisted.apps.model import CheckerModel, Op, Operation, Result
+from paxos_twisted.apps.model import CheckerModel, Operation
 from paxos_twisted.checker.history import History
 from paxos_twisted.checker.verdict import INCOMPLETE_STAGE, Configuration, Outcome, Verdict, Violation
 from paxos_twisted.common.sanitize import escape_control_chars
@@ -12,7 +11,9 @@ LISTED_OPERATIONS_MAX = 8
 """Maximum number of operations in each list of an explanation."""
 
 
-def explain(verdict: Verdict[Op, Result], history: History[Op, Result], model: CheckerModel[Op, Result]) -> list[str]:
+def explain[Op, Result](
+    verdict: Verdict[Op, Result], history: History[Op, Result], model: CheckerModel[Op, Result]
+) -> list[str]:
     """Return the lines that explain `verdict`, or an empty list if the history passed every check."""
     lines = [f"Finding: {finding}." for finding in verdict.findings]
     if verdict.violation is not None:
@@ -34,7 +35,7 @@ def explain(verdict: Verdict[Op, Result], history: History[Op, Result], model: C
     return [escape_control_chars(line) for line in lines]
 
 
-class _ViolationFormatter(Generic[Op, Result]):
+class _ViolationFormatter[Op, Result]:
     def __init__(self, history: History[Op, Result], model: CheckerModel[Op, Result]) -> None:
         self.history = history
         self.model = model

@@ -15,12 +15,11 @@ The first and the last event of a recorded file show whether it is whole. See `p
 import os
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Generic
 
 import msgspec
 from msgspec import UNSET
 
-from paxos_twisted.apps.model import CheckerModel, Op, Operation, Outcome, Result
+from paxos_twisted.apps.model import CheckerModel, Operation, Outcome
 from paxos_twisted.checker.event_line import LINE_CHARS_MAX, EventLine, TruncatedEventError, parse_event
 from paxos_twisted.checker.event_line import HistoryError as HistoryError  # noqa: PLC0414 - raised by this module too
 from paxos_twisted.common.history_marks import mark_first, mark_last
@@ -37,7 +36,7 @@ OPERATION_OVERHEAD_BYTES = 450
 """The memory that a check needs for each line and each operation, in addition to the length of the lines."""
 
 
-class History(Generic[Op, Result]):
+class History[Op, Result]:
     """A recorded sequence of operations.
 
     Events must be recorded in the order in which they occurred, which breaks ties between equal timestamps. Within each
@@ -163,7 +162,7 @@ class History(Generic[Op, Result]):
         return operation
 
 
-def read_history(
+def read_history[Op, Result](
     paths: Sequence[Path | str],
     model: CheckerModel[Op, Result] | Callable[[bytes], CheckerModel[Op, Result]],
     memory_mib: int = MEMORY_MIB,
@@ -191,7 +190,7 @@ def read_history(
     return reader.history
 
 
-def write_history(history: History[Op, Result], model: CheckerModel[Op, Result]) -> Iterator[bytes]:
+def write_history[Op, Result](history: History[Op, Result], model: CheckerModel[Op, Result]) -> Iterator[bytes]:
     """Yield the events in time order, as newline-terminated lines that `read_history` accepts."""
     encode = msgspec.json.encode
     event_count = len(history._timed_events)
@@ -216,7 +215,7 @@ def write_history(history: History[Op, Result], model: CheckerModel[Op, Result])
         yield mark_last(text, event_count) if number == event_count else text
 
 
-class _HistoryReader(Generic[Op, Result]):
+class _HistoryReader[Op, Result]:
     def __init__(
         self,
         model: CheckerModel[Op, Result] | Callable[[bytes], CheckerModel[Op, Result]],
@@ -332,7 +331,7 @@ def _never_invoked(client: int, seq: int, outcome: Outcome) -> HistoryError:
     return HistoryError(f"request {seq} of client {client} completes ({outcome}) but was never invoked")
 
 
-def _describe_first_invocation(operation: Operation[Op, Result], source: int) -> str:
+def _describe_first_invocation[Op, Result](operation: Operation[Op, Result], source: int) -> str:
     if not operation.call_line:
         return ""
     location = "" if operation.source == source else "of another file"

@@ -12,9 +12,8 @@ The budget counts model steps instead of time, so the verdict is the same on eve
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from typing import Generic
 
-from paxos_twisted.apps.model import Model, NotCheckedError, Op, Operation, PreparableModel, Result
+from paxos_twisted.apps.model import Model, NotCheckedError, Operation, PreparableModel
 from paxos_twisted.checker.history import History
 from paxos_twisted.checker.search import COMPLETE, Budget, BudgetExhaustedError, DeadEnd, Search, SearchLimits, Task
 from paxos_twisted.checker.verdict import Configuration, Outcome, Verdict, Violation
@@ -33,7 +32,7 @@ FAILED_OPERATIONS_SHOWN = 4
 """Maximum number of failed operations in an explanation."""
 
 
-def check_linearizable(
+def check_linearizable[Op, Result](
     model: Model[Op, Result], history: History[Op, Result], budget: int = BUDGET_STEPS
 ) -> Verdict[Op, Result]:
     """Search for a linearization of `history`, using at most `budget` steps of `model`.
@@ -48,7 +47,7 @@ def check_linearizable(
         return Verdict(Outcome.NOT_CHECKED, "model", checker.steps_used, reason=str(error))
 
 
-class _StagedChecker(Generic[Op, Result]):
+class _StagedChecker[Op, Result]:
     def __init__(self, model: Model[Op, Result], history: History[Op, Result], budget: int) -> None:
         self.model = model
         self.operations = history.operations
@@ -225,7 +224,7 @@ class _StagedChecker(Generic[Op, Result]):
         return [self.operations[tasks[task_id].origin] for task_id in task_ids]
 
 
-class _FailedSearch(Generic[Op, Result]):
+class _FailedSearch[Op, Result]:
     """A search that ran out of configurations, together with its input."""
 
     def __init__(
@@ -236,5 +235,5 @@ class _FailedSearch(Generic[Op, Result]):
         self.is_projection = is_projection
 
 
-def _is_unknown(operation: Operation[Op, Result]) -> bool:
+def _is_unknown[Op, Result](operation: Operation[Op, Result]) -> bool:
     return operation.result is None

@@ -24,15 +24,15 @@ Running out of configurations proves a violation only if the factor was not prun
 from collections import deque
 from collections.abc import Hashable, Iterable, Sequence
 from itertools import count, islice
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
-from paxos_twisted.apps.model import Model, Op, RankedModel, Result, State
+from paxos_twisted.apps.model import Model, RankedModel, State
 
 Config = tuple[State, int]
 """The values of a factor's keys, and a bitmask of the pending operations that are already linearized."""
 
 
-class Task(NamedTuple, Generic[Op, Result]):
+class Task[Op, Result](NamedTuple):
     """An operation to linearize."""
 
     op: Op
@@ -93,7 +93,7 @@ class Budget:
             raise BudgetExhaustedError
 
 
-class PendingOp(Generic[Op, Result]):
+class PendingOp[Op, Result]:
     """An invoked operation that is not yet linearized in every configuration."""
 
     __slots__ = ("bit", "duplicate_of", "is_read", "is_retired", "keys", "op", "rank", "result", "task_id")
@@ -115,7 +115,7 @@ class PendingOp(Generic[Op, Result]):
         """An identical unknown operation that was invoked earlier. By symmetry, that one is linearized first."""
 
 
-class DeadEnd(NamedTuple, Generic[Op, Result]):
+class DeadEnd[Op, Result](NamedTuple):
     """A response that no configuration can explain, with context for reporting it."""
 
     task_id: int
@@ -166,18 +166,15 @@ class _Factor:
         self.pruned = pruned
 
 
-_T = TypeVar("_T")
-
-
-class _Path(NamedTuple, Generic[_T]):
+class _Path[T](NamedTuple):
     """A linked list of the operations that led to a configuration, most recent first."""
 
-    parent: _Path[_T] | None
-    operation: _T
+    parent: _Path[T] | None
+    operation: T
     changed: bool
 
 
-class Search(Generic[Op, Result]):
+class Search[Op, Result]:
     """A single pass over a history, driven by calls to `on_invoke` and `on_response` in time order."""
 
     def __init__(
@@ -508,7 +505,7 @@ class Search(Generic[Op, Result]):
             self._pending_by_key[key].remove(pending)
 
 
-def _find_predecessors(pending: Iterable[PendingOp[Op, Result]]) -> dict[int, int]:
+def _find_predecessors[Op, Result](pending: Iterable[PendingOp[Op, Result]]) -> dict[int, int]:
     """Map each ranked task to the bit of its predecessor on the same key, or to 0 if it has none."""
     predecessors: dict[int, int] = {}
     last_bit: dict[Hashable, int] = {}
@@ -518,7 +515,7 @@ def _find_predecessors(pending: Iterable[PendingOp[Op, Result]]) -> dict[int, in
     return predecessors
 
 
-def _leads_to(path: _Path[PendingOp[Op, Result]] | None, target: PendingOp[Op, Result]) -> bool:
+def _leads_to[Op, Result](path: _Path[PendingOp[Op, Result]] | None, target: PendingOp[Op, Result]) -> bool:
     """Return whether every write on `path` is linked to `target` by shared keys, so that none can be postponed."""
     keys = set(target.keys)
     while path is not None:

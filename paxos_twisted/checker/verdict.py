@@ -2,9 +2,9 @@
 
 from collections.abc import Hashable, Sequence
 from enum import Enum
-from typing import Generic, NamedTuple
+from typing import NamedTuple
 
-from paxos_twisted.apps.model import Op, Operation, Result, State
+from paxos_twisted.apps.model import Operation, State
 
 INCOMPLETE_STAGE = "input"
 """The `Verdict.stage` of a history that has no violation, but lacks events or has no result to check."""
@@ -23,7 +23,7 @@ class Outcome(Enum):
     """The model cannot decide this history, with any budget."""
 
 
-class Configuration(NamedTuple, Generic[Op, Result]):
+class Configuration[Op, Result](NamedTuple):
     """A possible state of the system, given all earlier responses."""
 
     values: State
@@ -32,7 +32,7 @@ class Configuration(NamedTuple, Generic[Op, Result]):
     """Operations that have taken effect in this configuration but not in all others."""
 
 
-class Violation(NamedTuple, Generic[Op, Result]):
+class Violation[Op, Result](NamedTuple):
     """A counterexample to linearizability."""
 
     operation: Operation[Op, Result]
@@ -50,7 +50,7 @@ class Violation(NamedTuple, Generic[Op, Result]):
     """Whether the projection of the history onto `keys` is enough to show the violation."""
 
 
-class Verdict(NamedTuple, Generic[Op, Result]):
+class Verdict[Op, Result](NamedTuple):
     """The result of checking a history."""
 
     outcome: Outcome

@@ -9,7 +9,7 @@ import click
 import msgspec
 
 from paxos_twisted.apps.cli_option import ApplicationType
-from paxos_twisted.apps.model import CheckerModel, Op, Result
+from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.explain import explain
 from paxos_twisted.checker.history import MEMORY_MIB, History, HistoryError, read_history
@@ -92,7 +92,7 @@ def _strip_fields(op: bytes) -> bytes:
     return msgspec.json.encode({"kind": fields.get("kind")}) if isinstance(fields, dict) else op
 
 
-def check_loaded_history(
+def check_loaded_history[Op, Result](
     model: CheckerModel[Op, Result], history: History[Op, Result], max_steps: int = BUDGET_STEPS
 ) -> Verdict[Op, Result]:
     """Check that an in-memory history is linearizable and that each reply is valid for its request."""

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Mapping
 from functools import wraps
 from pathlib import Path
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 import click
 import msgspec
@@ -64,8 +64,6 @@ READ_ONLY_COMMANDS: Final = frozenset({
 })  # fmt: skip
 """The commands of `paxosctl` and `paxoscluster` that may pick one of two clusters. All others ask which is meant."""
 
-Function = TypeVar("Function", bound=Callable[..., Any])
-
 
 class DurationType(click.ParamType[float]):
     """A Click parameter type for durations such as 250ms."""
@@ -90,7 +88,7 @@ new_engine_option: Final = click.option(
 """The `--engine` option of the commands that generate a configuration. Its default is None."""
 
 
-def global_options(function: Function) -> Function:
+def global_options[Function: Callable[..., Any]](function: Function) -> Function:
     """Add --config, --output and --timeout, which are accepted before or after the command name."""
     for option in (
         click.option("--timeout", type=DurationType(), help=f"Request timeout per node. Default: {TIMEOUT_S:g}s."),

@@ -3,7 +3,7 @@
 import re
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import click
 import msgspec
@@ -20,8 +20,6 @@ from paxos_twisted.common.time_format import format_time_of_day
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.observability.traces.trace_types import DECIDED, FAULT, TraceBatch, TraceLine
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 POLL_INTERVAL_S: Final = 0.2
 
@@ -141,7 +139,7 @@ class TraceFilter(NamedTuple):
 NO_FILTER: Final = TraceFilter()
 
 
-def filter_options(function: Function) -> Function:
+def filter_options[Function: Callable[..., Any]](function: Function) -> Function:
     """Add the options that `parse_filter` consumes to a command."""
     for option in (
         click.option("--client", default="", help="Filter by client ID prefix."),

@@ -4,13 +4,11 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from types import MappingProxyType
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from paxos_twisted.common.parsing import parse_fraction
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class HintingGroup(click.Group):
@@ -76,7 +74,7 @@ class FractionRange(click.FloatRange):
         return super().convert(number, param, ctx)
 
 
-def output_options(help_text: str) -> Callable[[Function], Function]:
+def output_options[Function: Callable[..., Any]](help_text: str) -> Callable[[Function], Function]:
     """Return a decorator that adds `--output` and its shorthand `--json`. Both set the parameter `output`."""
 
     def decorate(function: Function) -> Function:

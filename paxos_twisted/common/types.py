@@ -1,8 +1,7 @@
 """Basic types and sentinel values shared by all layers."""
 
-import builtins
 from enum import StrEnum
-from typing import Any, Final, NewType
+from typing import Final, NewType
 
 NodeId = NewType("NodeId", int)
 """ID of a replica, from 1 to `NODE_ID_MAX`."""
@@ -15,9 +14,6 @@ Slot = int
 
 Round = int
 """Totally ordered round number. Each round belongs to one proposer [Paxos Made Simple, section 2.2]."""
-
-FrozenDict: type[Any] = getattr(builtins, "frozendict", type("frozendict", (), {}))
-"""The `frozendict` of Python 3.15, which is not a `dict`. In earlier versions, a class without instances."""
 
 NO_ROUND: Round = -1
 """Sentinel that is lower than every valid round."""

@@ -4,7 +4,6 @@ All errors are collected, each with its file, line and key. Cross-field checks a
 """
 
 import re
-import types
 from collections.abc import Callable
 from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 
@@ -276,7 +275,7 @@ def _split_annotated(value_type: Any) -> tuple[Any, ...]:
 
 
 def _without_none(value_type: Any) -> Any:
-    if get_origin(value_type) in (Union, types.UnionType):
+    if get_origin(value_type) is Union:
         (value_type,) = (member for member in get_args(value_type) if member is not type(None))
     return value_type
 

@@ -5,7 +5,7 @@ encoding byte by byte.
 """
 
 from collections.abc import Sequence
-from typing import Annotated, Any, Final, Generic, TypeVar
+from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec import Meta
@@ -14,17 +14,13 @@ from paxos_twisted.common.limits import LIMITS, NODE_ID_MAX, NODES_MAX, REQUEST_
 from paxos_twisted.common.types import ClientId, NodeId
 from paxos_twisted.protocol.command import Command, KeyedCommand, Rejection, Run, wrap_in_array
 
-Op = TypeVar("Op")
-Result = TypeVar("Result")
-Event = TypeVar("Event")
-
 WireClientId = Annotated[ClientId, Meta(ge=0)]
 SubscriptionId = Annotated[int, Meta(ge=0)]
 WatchCursor = tuple[int, int]
 """A revision and, if some of its changes were delivered, the position of the next one in the history (otherwise 0)."""
 
 
-class OpReply(msgspec.Struct, Generic[Result], array_like=True, tag=2, frozen=True, gc=False):
+class OpReply[Result](msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False):
     """The result of a decided and applied command, including application errors such as insufficient funds."""
 
     client: WireClientId
@@ -129,7 +125,7 @@ class Unsubscribe(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False)
     id: SubscriptionId = 0
 
 
-class Events(msgspec.Struct, Generic[Event], array_like=True, tag=10, frozen=True):
+class Events[Event](msgspec.Struct, array_like=True, tag=10, frozen=True):
     """Consecutive events of a subscribed topic."""
 
     topic: str
@@ -142,9 +138,7 @@ class Events(msgspec.Struct, Generic[Event], array_like=True, tag=10, frozen=Tru
     id: SubscriptionId = 0
 
 
-class RequestBatch(
-    msgspec.Struct, Generic[Op], array_like=True, tag=13, frozen=True, gc=False, forbid_unknown_fields=True
-):
+class RequestBatch[Op](msgspec.Struct, array_like=True, tag=13, frozen=True, gc=False, forbid_unknown_fields=True):
     """Commands from any number of sessions, sent in one frame to reduce framing and decoding overhead.
 
     Each command is decided and answered independently.
@@ -153,7 +147,7 @@ class RequestBatch(
     commands: Annotated[tuple[Command[Op] | KeyedCommand[Op], ...], Meta(min_length=1, max_length=REQUEST_BATCH_MAX)]
 
 
-class ReadRequest(msgspec.Struct, Generic[Op], array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
+class ReadRequest[Op](msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
     """A read-only operation, which is always safe to retry. `seq` only matches the reply to the request."""
 
     client: WireClientId
@@ -167,9 +161,7 @@ ANY_STALENESS: Final = -1
 LEADER_ONLY: Final = -2
 
 
-class ReadRequestBatch(
-    msgspec.Struct, Generic[Op], array_like=True, tag=15, frozen=True, gc=False, forbid_unknown_fields=True
-):
+class ReadRequestBatch[Op](msgspec.Struct, array_like=True, tag=15, frozen=True, gc=False, forbid_unknown_fields=True):
     """Reads that bypass the log. They can be sent to any node, and each is answered independently."""
 
     max_staleness_ms: Annotated[int, Meta(ge=LEADER_ONLY)]
@@ -181,7 +173,7 @@ class ReadRequestBatch(
     reads: Annotated[tuple[ReadRequest[Op], ...], Meta(min_length=1, max_length=REQUEST_BATCH_MAX)]
 
 
-class ReplyBatch(msgspec.Struct, Generic[Result], array_like=True, tag=14, frozen=True, gc=False):
+class ReplyBatch[Result](msgspec.Struct, array_like=True, tag=14, frozen=True, gc=False):
     """Several replies in one frame, for a client that has sent a `RequestBatch`.
 
     An empty batch is a busy keepalive: the node is still processing the client's requests, so no retry is needed.

@@ -1,7 +1,7 @@
 """Log commands, and helpers that handle runs of commands without re-encoding them."""
 
 from contextlib import suppress
-from typing import Annotated, Any, ClassVar, Generic, Literal, TypeVar
+from typing import Annotated, Any, ClassVar, Literal
 
 import msgspec
 from msgspec import Meta
@@ -10,8 +10,6 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import IDEMPOTENCY_KEY_CHARACTERS_MAX
 from paxos_twisted.common.types import NO_CLIENT, NO_NODE, ClientId, NodeId, Slot
 
-Op = TypeVar("Op")
-
 _encode = msgspec.msgpack.Encoder().encode
 _raw_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
@@ -19,7 +17,7 @@ CLIENT_ID_MAX = 2**63 - 1
 """Highest session ID of the operator. Other users have higher IDs; see `paxos_twisted.statemachine.users`."""
 
 
-class Command(msgspec.Struct, Generic[Op], array_like=True, tag=1, frozen=True, gc=False, forbid_unknown_fields=True):
+class Command[Op](msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False, forbid_unknown_fields=True):
     """One operation of a client session. The same encoding is used on the wire and in the log."""
 
     client: Annotated[ClientId, Meta(ge=0)]
@@ -39,7 +37,7 @@ class Command(msgspec.Struct, Generic[Op], array_like=True, tag=1, frozen=True, 
 IdempotencyKey = Annotated[str, Meta(min_length=1, max_length=IDEMPOTENCY_KEY_CHARACTERS_MAX)]
 
 
-class KeyedCommand(Command[Op], Generic[Op], tag=25, frozen=True):
+class KeyedCommand[Op](Command[Op], tag=25, frozen=True):
     """A command that takes effect once per user and key. See `paxos_twisted.statemachine.clients.idempotency`."""
 
     idempotency_key: IdempotencyKey
@@ -50,14 +48,14 @@ def make_request_type(op_type: Any) -> Any:
     return Command[op_type] | KeyedCommand[op_type]
 
 
-class TimedCommand(Command[Op], Generic[Op], tag=26, frozen=True):
+class TimedCommand[Op](Command[Op], tag=26, frozen=True):
     """A command with its proposer's time, for an application that uses time. Clients cannot send it."""
 
     time_ms: int
     """The Unix time in milliseconds. A retry gets another one, but only the first to be decided takes effect."""
 
 
-class TimedKeyedCommand(KeyedCommand[Op], Generic[Op], tag=27, frozen=True):
+class TimedKeyedCommand[Op](KeyedCommand[Op], tag=27, frozen=True):
     """A `KeyedCommand` with its proposer's time, as in `TimedCommand`."""
 
     time_ms: int

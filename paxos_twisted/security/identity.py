@@ -9,8 +9,6 @@ An identity consists of NAME.crt, NAME.key and ca.crt in the `certs` directory n
 have a one-line NAME.token, which `paxos_twisted.server.clients.authentication` verifies.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import math
@@ -19,7 +17,7 @@ import re
 import stat
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from pathlib import Path
@@ -690,8 +688,7 @@ def _make_server_context(ca_pem: bytes) -> ssl.SSLContext:
     context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
     context.num_tickets = 0  # A resumed session could outlive a change of certificates.
     if ssl.OPENSSL_VERSION_INFO >= (3, 2):
-        with suppress(OverflowError):  # Python 3.11 on 32-bit hosts.
-            context.options |= NO_RX_CERTIFICATE_COMPRESSION
+        context.options |= NO_RX_CERTIFICATE_COMPRESSION
     return context
 
 

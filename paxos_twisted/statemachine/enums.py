@@ -77,9 +77,8 @@ def _reduce_lookup_tables(cls: type[Enum], hidden: Collection[Enum]) -> dict[str
             key: member for key, member in getattr(cls, attribute).items() if not is_among(member, hidden)
         }
     hidden_values = [member.value for member in hidden if type(member) is cls]
-    for attribute in ("_hashable_values_", "_unhashable_values_"):  # Recent versions of Python search these for `in`.
-        if hasattr(cls, attribute):
-            tables[attribute] = [value for value in getattr(cls, attribute) if value not in hidden_values]
+    for attribute in ("_hashable_values_", "_unhashable_values_"):  # The `in` operator searches these.
+        tables[attribute] = [value for value in getattr(cls, attribute) if value not in hidden_values]
     return tables
 
 

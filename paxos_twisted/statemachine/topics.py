@@ -1,7 +1,7 @@
 """Topics: replicated, bounded lists of events to which clients can subscribe."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Final, Generic, TypeVar, overload
+from typing import Any, Final, overload
 
 import msgspec
 
@@ -13,15 +13,13 @@ from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.statemachine.tables.table_schema import check_row_types, make_normalizer, make_strict_normalizer
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS
 
-Event = TypeVar("Event")
-
 _encode = msgspec.msgpack.Encoder().encode
 
 _HORIZON: Final = 0
 """The key of the only row in the table of the first unused position."""
 
 
-class Topics(Generic[Event]):
+class Topics[Event]:
     """A family of topics, such as one for each user. `family[name]` is a `Topic`, which needs no creation.
 
     Args:
@@ -95,7 +93,7 @@ class Topics(Generic[Event]):
                 yield self.horizon, key, f"expected a single row with key {_HORIZON} and a valid position"
 
 
-class Topic(Generic[Event]):
+class Topic[Event]:
     """A replicated list of events with consecutive positions. Subscribers receive each one once and in order.
 
     Args:

@@ -15,7 +15,7 @@ any suffix, as in "account *". `ALL_PERMISSIONS` matches everything.
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from hashlib import sha256
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -25,8 +25,6 @@ from paxos_twisted.common.principal import NODE, OPERATOR, RENEW_HINT, Authentic
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.command import CLIENT_ID_MAX, UserChange
 from paxos_twisted.statemachine.tables.table import Table
-
-Holder = TypeVar("Holder")
 
 ALL_PERMISSIONS: Final = "all"
 CLUSTER_PERMISSIONS: Final = ("backup", "faults", "members", "observe", "settings", "stop", "users")
@@ -123,7 +121,7 @@ def make_session_id(user_id: int, random_bits: int) -> ClientId:
     return ClientId(CLIENT_ID_MAX + 1 | user_id << RANDOM_BITS | random_part if user_id else random_bits)
 
 
-def select_evictions(
+def select_evictions[Holder](
     usage: Mapping[Holder, int], get_user: Callable[[Holder], Hashable], capacity: int
 ) -> Iterator[Holder]:
     """Yield the sessions or connections to evict until the rest fit in `capacity`.

@@ -7,7 +7,7 @@ over the body per row.
 
 import struct
 from collections.abc import Mapping
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from zlib import crc32
 
 import msgspec
@@ -26,7 +26,6 @@ from paxos_twisted.storage.errors import ChecksumError
 
 CRC_BYTES = 4
 
-Row = TypeVar("Row")
 
 _encode = msgspec.msgpack.Encoder().encode
 _LAST_COMMIT = struct.Struct(">2Q")
@@ -215,7 +214,7 @@ def _encode_row(value: Any, seed: int) -> bytes:
     return body + crc32(body, seed).to_bytes(4, "big")
 
 
-def _decode_row(row: bytes, seed: int, decoder: msgspec.msgpack.Decoder[Row]) -> Row:
+def _decode_row[Row](row: bytes, seed: int, decoder: msgspec.msgpack.Decoder[Row]) -> Row:
     body = row[:-CRC_BYTES]
     if crc32(body, seed) != int.from_bytes(row[-CRC_BYTES:], "big") or len(row) <= CRC_BYTES:
         raise ChecksumError("has an invalid checksum")

@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 from zlib import crc32
 
 import msgspec
@@ -21,8 +21,6 @@ from paxos_twisted.protocol.command import MemberInfo
 JOIN_TIMES_FILE: Final = "member_join_times.json"
 LAST_KNOWN_MEMBERS_FILE: Final = "last_known_members.json"
 INITIAL_MEMBERS_FILE: Final = "initial_members.json"
-
-Value = TypeVar("Value")
 
 
 class _Envelope(msgspec.Struct):
@@ -94,7 +92,7 @@ def _validate_addresses(members: Iterable[MemberInfo]) -> None:
         parse_address(member.etcd or member.address)
 
 
-def _load(file: Path, value_type: type[Value]) -> Value:
+def _load[Value](file: Path, value_type: type[Value]) -> Value:
     """Read a cache file. Raise OSError if it is unreadable, or ValueError if it is corrupt."""
     envelope = msgspec.json.decode(file.read_bytes(), type=_Envelope)
     if crc32(data := bytes(envelope.value)) != envelope.crc32:

@@ -16,7 +16,7 @@ from paxos_twisted.statemachine.state_machine import StateMachine
 from tests.apps.helpers import make_auction_house, make_chat
 
 MESSAGE_ID = bytes(16)
-SHAKING_FACE = "\U0001fae8"  # Unicode 15, which requires Python 3.12.
+SHAKING_FACE = "\U0001fae8"  # Only recent versions of Unicode consider it printable.
 
 
 def get_text(op: Any, result: Declined) -> str:

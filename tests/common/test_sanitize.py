@@ -3,7 +3,6 @@
 import ast
 import io
 import json
-import types
 import typing
 import unicodedata
 from base64 import urlsafe_b64encode
@@ -164,7 +163,7 @@ def make_hostile(value_type: Any) -> Any:
         return make_hostile(arguments[0])
     if origin is Literal:
         return arguments[0]
-    if origin in (typing.Union, types.UnionType):
+    if origin is typing.Union:
         return make_hostile(arguments[0])
     if origin is tuple:
         return (make_hostile(arguments[0]),) if arguments[-1] is ... else tuple(map(make_hostile, arguments))
@@ -179,7 +178,7 @@ def make_hostile(value_type: Any) -> Any:
 
 
 def union_members(value_type: Any) -> tuple[Any, ...]:
-    return get_args(value_type) if get_origin(value_type) in (typing.Union, types.UnionType) else (value_type,)
+    return get_args(value_type) if get_origin(value_type) is typing.Union else (value_type,)
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ In both models, messages can be delayed, duplicated or lost.
 
 from collections.abc import Callable, Iterator
 from itertools import combinations, product
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import pytest
 
@@ -14,10 +14,8 @@ from paxos_twisted.consensus.node_metadata import has_quorum_joined
 
 pytestmark = pytest.mark.stage("checks")
 
-State = TypeVar("State")
 
-
-def search(
+def search[State](
     initial: State,
     successors: Callable[[State, str], Iterator[State]],
     find_violation: Callable[[State], str],

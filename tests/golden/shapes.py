@@ -1,6 +1,5 @@
 """Stable, diffable representations of help texts and JSON output."""
 
-import inspect
 import json
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -33,7 +32,7 @@ PROGRAMS: dict[str, click.Command] = {
 def iter_help_lines(name: str, command: click.Command) -> Iterator[str]:
     """Yield the help of a command and its subcommands, independent of Click's layout."""
     yield f"=== {name}"
-    description = inspect.cleandoc(command.help or "")  # Python keeps the indentation of docstrings only before 3.13.
+    description = command.help or ""
     yield from (line.rstrip().replace("\b", "") for line in description.splitlines())
     for parameter in command.params:
         text = getattr(parameter, "help", None) or ""

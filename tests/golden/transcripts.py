@@ -216,7 +216,7 @@ def _normalize(payload: bytes) -> Any:
 def is_compatible(new: Any, old: Any) -> bool:
     """Return whether `new` equals `old`, ignoring extra trailing list items."""
     if isinstance(new, list) and isinstance(old, list):
-        return len(new) >= len(old) and all(map(is_compatible, new, old))
+        return len(new) >= len(old) and all(map(is_compatible, new, old, strict=False))
     return bool(new == old)
 
 

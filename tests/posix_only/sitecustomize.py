@@ -60,6 +60,5 @@ for module_names, pattern in HIDDEN_ATTRIBUTES.items():
     for module in [import_module(name) for name in module_names]:
         for attribute in filter(re.compile(pattern).fullmatch, dir(module)):
             delattr(module, attribute)
-if hasattr(os, "process_cpu_count"):  # On Linux, it calls sched_getaffinity.
-    os.process_cpu_count = os.cpu_count
+os.process_cpu_count = os.cpu_count  # On Linux, it calls sched_getaffinity.
 sys.addaudithook(reject_linux_features)

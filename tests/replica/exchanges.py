@@ -1,14 +1,11 @@
 """A synchronous runner for the learner's exchanges."""
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from paxos_twisted.replica.membership.peer_requests import Exchange, LogMessage, Request, RequestError
 
-Result = TypeVar("Result")
 
-
-def run_exchange(exchange: Exchange[Result], execute: Callable[[Request], object]) -> Result:
+def run_exchange[Result](exchange: Exchange[Result], execute: Callable[[Request], object]) -> Result:
     """Answer each request with `execute`, and return the exchange's result."""
     response: object = None
     while True:

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from functools import partial
 from random import Random
 from time import monotonic_ns
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_twisted.common.clock import boot_time_ns
 from paxos_twisted_client.adapters.sockets import SocketTransport
@@ -16,8 +16,6 @@ from paxos_twisted_client.core.interfaces import PoolIO
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.tasks import BackgroundExecutor, BackgroundJob, CancelScope
 from paxos_twisted_client.exceptions import make_rejection
-
-T = TypeVar("T")
 
 _log = logging.getLogger(__name__)
 
@@ -82,11 +80,11 @@ class AsyncioRunner:
         self._executor = RequestExecutor(create_pool(io))
         self._background = BackgroundExecutor(create_pool(io._replace(lease_clock_ns=boot_time_ns)))
 
-    def run(self, method: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+    def run[T](self, method: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
         """Return `method` unchanged."""
         return method
 
-    def iterate(self, items: AsyncIterator[T]) -> AsyncIterator[T]:
+    def iterate[T](self, items: AsyncIterator[T]) -> AsyncIterator[T]:
         """Return `items` unchanged."""
         return items
 

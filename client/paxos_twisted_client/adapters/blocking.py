@@ -26,7 +26,7 @@ from functools import partial
 from random import Random
 from time import monotonic_ns
 from types import BuiltinFunctionType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import ref
 
 from paxos_twisted_client.adapters.background import BackgroundThread
@@ -38,8 +38,6 @@ from paxos_twisted_client.core.interfaces import PoolIO
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.tasks import BackgroundJob, CancelScope
 from paxos_twisted_client.exceptions import OutcomeUnknownError, make_closed_error, make_rejection
-
-T = TypeVar("T")
 
 CHANNELS_MAX: Final = 16
 """Maximum number of channels of one client. Further callers wait. Subscriptions do not count."""
@@ -256,7 +254,7 @@ class BlockingRunner:
         self._channels: dict[int, tuple[ChannelPool, ChannelPool]] = {}  # Process ID -> (requests, subscriptions).
         self._is_closed = False
 
-    def run(self, method: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, method: Coroutine[Any, Any, T]) -> T:
         """Run a client method. It never suspends, because `perform` blocks instead."""
         try:
             method.send(None)
@@ -264,7 +262,7 @@ class BlockingRunner:
             return stop.value  # type: ignore[no-any-return]
         raise AssertionError("a client method awaited something other than its runner")
 
-    def iterate(self, items: AsyncIterator[T]) -> Iterator[T]:
+    def iterate[T](self, items: AsyncIterator[T]) -> Iterator[T]:
         """Adapt an asynchronous generator to a blocking iterator."""
         while True:
             try:

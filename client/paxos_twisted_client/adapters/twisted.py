@@ -6,7 +6,7 @@ from contextvars import ContextVar, copy_context
 from functools import wraps
 from random import Random
 from time import monotonic_ns
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred, FirstError
 from twisted.internet.error import ConnectingCancelledError, ConnectionDone
@@ -27,9 +27,6 @@ from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import Request, Session
 from paxos_twisted_client.core.tasks import BackgroundExecutor, BackgroundJob, CancelScope
 from paxos_twisted_client.exceptions import make_rejection
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 CLOSE_TIMEOUT_S: Final = 1.0
 """Time allowed for buffered data to drain before a closing connection is aborted."""
@@ -171,7 +168,7 @@ _current_task: ContextVar[tuple[Any, Callable[[], None], set[CancelScope]]] = Co
 """The innermost `cancelable` coroutine, the function that cancels it, and its open scopes that have done so."""
 
 
-def cancelable(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Deferred[T]]:
+def cancelable[**P, T](function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Deferred[T]]:
     """Decorate a coroutine function so that it can hold leases and locks with a Twisted client.
 
     A block that loses its lock must be canceled, but Twisted offers no way to find the Deferred of a running coroutine.
@@ -231,11 +228,11 @@ class TwistedRunner:
         self._background = BackgroundExecutor(create_pool())
         self._pid = os.getpid()
 
-    def run(self, method: Coroutine[Any, Any, T]) -> Deferred[T]:
+    def run[T](self, method: Coroutine[Any, Any, T]) -> Deferred[T]:
         """Start a client method and return a Deferred for its result."""
         return Deferred.fromCoroutine(method)
 
-    def iterate(self, items: AsyncIterator[T]) -> AsyncIterator[T]:
+    def iterate[T](self, items: AsyncIterator[T]) -> AsyncIterator[T]:
         """Return `items` unchanged."""
         return items
 

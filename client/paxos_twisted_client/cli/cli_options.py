@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, cached_property
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
@@ -30,8 +30,6 @@ from paxos_twisted.security.identity import (
 from paxos_twisted_client.cluster_file import ClusterTarget, make_target
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.limits import ADDRESSES_MAX
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 DEFAULT_CLUSTER: Final = "local"
 """The default cluster name, matching `paxoscluster up` and `paxosctl config generate`."""
@@ -103,7 +101,7 @@ def prompt_for_identity(certs: Path, user: str) -> Identity:
     return make_token_identity(certs, *derive_login_tokens(cluster, user, prompt_password("Password")))
 
 
-def shared_options(function: Function) -> Function:
+def shared_options[Function: Callable[..., Any]](function: Function) -> Function:
     """Add the shared options to a Click command. They are accepted both before and after a subcommand."""
     defaults = Timeouts()
     options: list[Callable[[Function], Function]] = [

@@ -30,7 +30,7 @@ Requests that are pending at the same time may be applied in any order, so holdi
 """
 
 from collections.abc import Callable
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from paxos_twisted.protocol.client import NoLeader, OutcomeUnknown, Redirect, RequestRejected
 from paxos_twisted_client.core.connection import NS_PER_S
@@ -58,18 +58,14 @@ class GatedRequest(Protocol):
     deadline_ns: int
 
 
-RequestT = TypeVar("RequestT", bound=GatedRequest)
-RequestT_contra = TypeVar("RequestT_contra", contravariant=True)
-
-
-class Sender(Protocol[RequestT_contra]):
+class Sender[RequestT](Protocol):
     """The part of a session that the gate uses."""
 
-    def requeue(self, request: RequestT_contra, /) -> None:
+    def requeue(self, request: RequestT, /) -> None:
         """Queue a request for the next `send_pending`."""
         ...
 
-    def retry_later(self, request: RequestT_contra, /) -> None:
+    def retry_later(self, request: RequestT, /) -> None:
         """Resend a request after a backoff."""
         ...
 
@@ -87,7 +83,7 @@ def classify_reply(reply: RequestRejected | Redirect | NoLeader | OutcomeUnknown
     return "no leader" if isinstance(reply, NoLeader) else "outcome unknown"
 
 
-class RetryGate(Generic[RequestT]):
+class RetryGate[RequestT: GatedRequest]:
     """The pilot and the held requests of all sessions of one pool.
 
     Releasing a request only queues it in its session, because the pool may be about to leave the current node.

@@ -1,7 +1,5 @@
 """Client for the etcd application, on the native protocol."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator
 from contextlib import suppress
 from datetime import timedelta
@@ -47,7 +45,7 @@ from paxos_twisted_client.exceptions import (
     make_rejection,
 )
 from paxos_twisted_client.kv import to_bytes
-from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
+from paxos_twisted_client.runners import AnyRunner, runner_iterator, runner_method
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -64,7 +62,7 @@ PAGE_ATTEMPTS_MAX: Final = 100
 """Number of times that a page is requested from a node that lags behind the listing, which `max_staleness` allows."""
 
 
-class EtcdClient(BaseClient[Runner]):
+class EtcdClient[Runner: AnyRunner](BaseClient[Runner]):
     """A client for the etcd application. Keys are strings and values are bytes; string values are encoded as UTF-8.
 
     Any write can raise `OutcomeUnknownError`. It raises `LockLostError` if its `guard` is no longer held, and

@@ -1,7 +1,5 @@
 """Leases and locks as the program sees them: a context manager, and the object that it yields."""
 
-from __future__ import annotations
-
 import math
 import os
 import socket
@@ -13,7 +11,7 @@ from contextlib import ExitStack, suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.apps.etcd.limits import LEASE_TTL_MAX_S, LEASE_TTL_MIN_S
@@ -26,7 +24,7 @@ from paxos_twisted_client.etcd.queue import LockKeeper, check_contender, read_qu
 from paxos_twisted_client.etcd.requests import decode_key, encode_key
 from paxos_twisted_client.exceptions import LeaseLostError, LockLostError, LockTimeoutError
 from paxos_twisted_client.kv import to_bytes
-from paxos_twisted_client.runners import Runner, runner_method
+from paxos_twisted_client.runners import AnyRunner, runner_method
 
 Execute = Callable[[ops.EtcdOp], Awaitable[Any]]
 
@@ -111,9 +109,6 @@ class Run(Lock):
         return datetime.fromtimestamp(cast(PeriodKeeper, self._hold.keeper).period_start_ms / 1000, UTC)
 
 
-LeaseT = TypeVar("LeaseT", bound=Lease | None)
-
-
 class _TrackedExit:
     """A descriptor for `__exit__`, which lets `__enter__` find the bound method that its `with` statement holds.
 
@@ -133,7 +128,7 @@ class _TrackedExit:
         return bound
 
 
-class Acquisition(Generic[Runner, LeaseT]):
+class Acquisition[Runner: AnyRunner, LeaseT: Lease | None]:
     """A context manager that holds a lease, a lock or a leadership for one block at a time.
 
     Use `with` for a blocking client, and otherwise `async with`. After a loss, an asynchronous block is canceled, and
@@ -241,7 +236,7 @@ class LockOptions(NamedTuple):
         return keeper_type(self.name, value, self.ttl, timeout_s, may_wait=may_wait)
 
 
-class Mutex(Acquisition[Runner, Lock], Lock):
+class Mutex[Runner: AnyRunner](Acquisition[Runner, Lock], Lock):
     """A lock, for a `with` statement or for `acquire` and `release`. Create one with `EtcdClient.lock`.
 
     Its attributes, such as `token` and `lost`, are those of the latest acquisition. It can be the `guard` of a write.
@@ -324,7 +319,7 @@ class Mutex(Acquisition[Runner, Lock], Lock):
         return [describe_contender(kv) for kv in result.kvs]
 
 
-class Once(Acquisition[Runner, Run | None]):
+class Once[Runner: AnyRunner](Acquisition[Runner, Run | None]):
     """A context manager that yields a `Run` at most once per period, and otherwise None."""
 
     def __init__(self, runner: Runner, options: LockOptions, every: timedelta | float) -> None:

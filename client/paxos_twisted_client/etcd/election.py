@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from typing import Generic
 
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted_client.core.executor import WatchCall
@@ -11,10 +10,10 @@ from paxos_twisted_client.etcd.coordination import Execute, Mutex, check_lock_op
 from paxos_twisted_client.etcd.queue import check_contender, read_queue
 from paxos_twisted_client.etcd.requests import execute_until_done, make_range, wait_for_changes
 from paxos_twisted_client.exceptions import CompactedError
-from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
+from paxos_twisted_client.runners import AnyRunner, runner_iterator, runner_method
 
 
-class Election(Generic[Runner]):
+class Election[Runner: AnyRunner]:
     """An election among any number of clients. Create one with `EtcdClient.election`."""
 
     def __init__(

@@ -8,12 +8,12 @@ import time
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, Generic
+from typing import Any, Final
 
 from paxos_twisted_client.core.tasks import BackgroundExecutor, CancelScope
 from paxos_twisted_client.etcd.keeper import CLOCK_CHECK_INTERVAL_S, LOSS_AGE, RELEASE_WAIT_S, LeaseKeeper
 from paxos_twisted_client.exceptions import ClientClosedError, LeaseLostError, make_rejection
-from paxos_twisted_client.runners import Runner
+from paxos_twisted_client.runners import AnyRunner
 
 STALL_GRACE_S: Final = 1.0
 """Time after a job's own deadline at which its caller stops waiting for a background thread that is stuck."""
@@ -21,7 +21,7 @@ STALL_GRACE_S: Final = 1.0
 _log = logging.getLogger(__name__)
 
 
-class Hold(Generic[Runner]):
+class Hold[Runner: AnyRunner]:
     """One attempt, whose work a keeper does in the background."""
 
     def __init__(self, runner: Runner, keeper: LeaseKeeper) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -11,10 +11,8 @@ from paxos_twisted.common.limits import NODES_MAX
 from paxos_twisted.common.output_file import NamedPath
 from paxos_twisted.config.discovery import LOCAL_DIRECTORY, AmbiguousClusterError, discover_cluster_dir
 
-Function = TypeVar("Function", bound=Callable[..., Any])
 
-
-def directory_option(function: Function) -> Function:
+def directory_option[Function: Callable[..., Any]](function: Function) -> Function:
     """Add the `--dir` option. Every command except `up` defaults to discovering the cluster as clients do."""
     creates_cluster = function.__name__ == "up"
     return click.option(
@@ -36,7 +34,7 @@ def _discover_directory() -> Path:
         raise click.UsageError(str(error)) from None
 
 
-def f_option(function: Function) -> Function:
+def f_option[Function: Callable[..., Any]](function: Function) -> Function:
     """Add the `-f` option, which sets the number of failures to tolerate."""
     f_max = (NODES_MAX - 1) // 2
     return click.option(

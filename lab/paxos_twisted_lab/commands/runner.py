@@ -7,7 +7,7 @@ import shutil
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 from rich.console import Console
@@ -47,20 +47,18 @@ WITHOUT_REPORT_HINT: Final = ("demo", "chat-tests")
 PROCESSES: Final = "processes"
 SIMULATED: Final = "simulated"
 
-Command = TypeVar("Command", bound=Callable[..., Any])
-
 
 keep_option: Final = click.option(
     "--dir", "directory", type=NamedPath(is_directory=True), help="Keep logs and data in this directory."
 )
 
 
-def experiment_options(command: Command) -> Command:
+def experiment_options[Command: Callable[..., Any]](command: Command) -> Command:
     """Add the options that are common to the experiments that can run on a cluster of any size."""
     return f_option(report_options(command))
 
 
-def report_options(command: Command) -> Command:
+def report_options[Command: Callable[..., Any]](command: Command) -> Command:
     """Add the options that are common to all experiment commands."""
     for option in (
         click.option("--output", type=click.Choice(["table", "json"]), default="table", show_default=True),
@@ -85,7 +83,7 @@ backend_option: Final = click.option(
 )
 
 
-def require_processes(reason: str) -> Callable[[Command], Command]:
+def require_processes[Command: Callable[..., Any]](reason: str) -> Callable[[Command], Command]:
     """Return a hidden `--backend` option that rejects the simulator, citing `reason`."""
 
     def check(_context: click.Context, _option: click.Parameter, backend: str | None) -> None:
@@ -100,7 +98,7 @@ def require_processes(reason: str) -> Callable[[Command], Command]:
     )
 
 
-def inventory_option(command: Command) -> Command:
+def inventory_option[Command: Callable[..., Any]](command: Command) -> Command:
     """Add the options that run an experiment on a deployed cluster."""
     real_data = click.option(
         "--real-data", is_flag=True, help="With --inventory, let the load of a custom application change its data."

@@ -1,7 +1,5 @@
 """The `paxossim` command-line interface."""
 
-from __future__ import annotations
-
 import random
 import secrets
 import shlex

@@ -4,15 +4,13 @@ import re
 from collections.abc import Collection
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.text_input import FileError
 from paxos_twisted.config.yaml_loader import Key, KeyPath, read_yaml
-
-T = TypeVar("T")
 
 _UNKNOWN_FIELD: Final = re.compile(r"Object contains unknown field `(.*)`", re.DOTALL)
 _PATH_STEP: Final = re.compile(r"\.(\w+)|\[(\d+)\]")
@@ -32,7 +30,7 @@ def suggest(word: str, choices: Collection[str]) -> str:
     return f"did you mean {closest[0]!r}?" if closest else f"choose from {', '.join(choices)}"
 
 
-def read_struct(path: Path, struct_type: type[T], bytes_max: int) -> T:
+def read_struct[T](path: Path, struct_type: type[T], bytes_max: int) -> T:
     """Read a YAML file as a `struct_type`.
 
     Raises:

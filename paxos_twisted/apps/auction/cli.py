@@ -27,15 +27,7 @@ from paxos_twisted.apps.auction.operations import (
     explain_failed_bid,
 )
 from paxos_twisted.apps.auction.state_machine import AuctionList, AuctionStatus, BidResult
-from paxos_twisted.apps.cli import (
-    AppCli,
-    BenchOption,
-    CliArgument,
-    CliCommand,
-    Function,
-    InputError,
-    is_inherited_from_env,
-)
+from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, InputError, is_inherited_from_env
 from paxos_twisted.apps.reserved import TEST_PREFIX
 from paxos_twisted.common.names import is_valid_name
 from paxos_twisted.common.parsing import parse_duration
@@ -245,7 +237,7 @@ class AuctionCli(AppCli):
 
     # Options
 
-    def add_command_options(self, command: Function) -> Function:
+    def add_command_options[Function: Callable[..., Any]](self, command: Function) -> Function:
         """Add `--id`. Subcommands take the auction as a positional argument."""
         help_text = "Bidder name. Default: the authenticated user, or $USER-PID.  [env: PAXOS_ID]"
         option = click.option(
@@ -253,7 +245,7 @@ class AuctionCli(AppCli):
         )
         return option(command)
 
-    def add_identity_options(self, command: Function) -> Function:
+    def add_identity_options[Function: Callable[..., Any]](self, command: Function) -> Function:
         """Add `--id` and `--auction` to a command that has no auction argument."""
         help_text = f"Auction to join.  [default: {DEFAULT_AUCTION}; for random bids, one under {TEST_PREFIX}]"
         option = click.option(
@@ -278,7 +270,7 @@ class AuctionCli(AppCli):
         except ValueError as error:
             raise click.BadParameter(str(error)) from error
 
-    def add_bench_options(self, command: Function) -> Function:
+    def add_bench_options[Function: Callable[..., Any]](self, command: Function) -> Function:
         share_option = click.option(
             "--status-share",
             type=click.FloatRange(0, 100),

@@ -2,7 +2,7 @@
 
 import os
 import secrets
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from random import Random
 from typing import Any, Final
 
@@ -18,15 +18,7 @@ from paxos_twisted.apps.chat.limits import (
 from paxos_twisted.apps.chat.message_ids import derive_message_id
 from paxos_twisted.apps.chat.operations import ChatOp, ChatResult, History, Post, Remove, Rooms
 from paxos_twisted.apps.chat.state_machine import ChatMessage, Page, Posted, Removed, RoomList
-from paxos_twisted.apps.cli import (
-    AppCli,
-    BenchOption,
-    CliArgument,
-    CliCommand,
-    Function,
-    InputError,
-    is_inherited_from_env,
-)
+from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, InputError, is_inherited_from_env
 from paxos_twisted.apps.reserved import TEST_PREFIX
 from paxos_twisted.common.names import is_valid_name
 from paxos_twisted.common.sanitize import escape_control_chars
@@ -204,14 +196,14 @@ class ChatCli(AppCli):
             return f"next page: {format_command('rooms', [result.rooms[-1].name])}"
         return ""
 
-    def add_command_options(self, command: Function) -> Function:
+    def add_command_options[Function: Callable[..., Any]](self, command: Function) -> Function:
         """Add `--name`. Subcommands take the room as a positional argument."""
         help_text = "Author name. Default: the authenticated user, or $USER-PID.  [env: PAXOS_NAME]"
         return click.option(
             "--name", "author", callback=self._store_option, expose_value=False, envvar="PAXOS_NAME", help=help_text
         )(command)
 
-    def add_identity_options(self, command: Function) -> Function:
+    def add_identity_options[Function: Callable[..., Any]](self, command: Function) -> Function:
         """Add `--name` and `--room` to a command that has no required room argument."""
         help_text = f"Room to join.  [default: {DEFAULT_ROOM}; for random messages, {TEST_ROOM}]"
         option = click.option("--room", "current_room", callback=self._store_option, expose_value=False, help=help_text)
@@ -234,7 +226,7 @@ class ChatCli(AppCli):
         except ValueError as error:
             raise click.BadParameter(str(error)) from error
 
-    def add_bench_options(self, command: Function) -> Function:
+    def add_bench_options[Function: Callable[..., Any]](self, command: Function) -> Function:
         options = [
             click.option(
                 "--rooms",

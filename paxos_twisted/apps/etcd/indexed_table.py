@@ -5,9 +5,9 @@ including those of a rollback, and grows chunk by chunk while a snapshot is load
 """
 
 from collections.abc import Callable
-from typing import Any, Generic, Protocol, Self, TypeVar, get_args
+from typing import Any, Protocol, Self, get_args
 
-from paxos_twisted.statemachine.tables.table import Key, Row, Table
+from paxos_twisted.statemachine.tables.table import Comparable, Table
 
 
 class RowObserver(Protocol):
@@ -17,10 +17,7 @@ class RowObserver(Protocol):
         """Account for a write. `old` is None for an insertion, and `new` is None for a deletion."""
 
 
-Index = TypeVar("Index", bound=RowObserver)
-
-
-class IndexedTable(Table[Key, Row], Generic[Key, Row, Index]):
+class IndexedTable[Key: Comparable, Row, Index: RowObserver](Table[Key, Row]):
     """A table that keeps `index` up to date. Installing a snapshot replaces the index object."""
 
     __slots__ = ("_make_index", "index")

@@ -1,12 +1,12 @@
 """Commands, output formatting and benchmark options for `kvclient`."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import click
 
-from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, Function
+from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand
 from paxos_twisted.apps.kv.error_messages import format_kv_error
 from paxos_twisted.apps.kv.limits import (
     KV_COUNTER_MAX,
@@ -206,7 +206,7 @@ class KvCli(AppCli):
             return _format_page(result).encode()
         return None
 
-    def add_bench_options(self, command: Function) -> Function:
+    def add_bench_options[Function: Callable[..., Any]](self, command: Function) -> Function:
         percent = click.FloatRange(0, 100)
         options = [
             click.option(

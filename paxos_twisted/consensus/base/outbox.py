@@ -6,13 +6,11 @@ the vote and vote differently after its restart, while a peer still counts the f
 
 from collections import deque
 from collections.abc import Callable, Container
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Output
 from paxos_twisted.consensus.records import Record
-
-ArgT = TypeVar("ArgT")
 
 DEFERRED_CALLBACKS_MAX = 4
 """Number of `after_sending` callbacks that may wait.
@@ -67,11 +65,11 @@ class Outbox:
         elif receivers:
             self.output.sends_after.append((required_write_no, receivers, message))
 
-    def when_durable(self, callback: Callable[[ArgT], None], argument: ArgT) -> None:
+    def when_durable[ArgT](self, callback: Callable[[ArgT], None], argument: ArgT) -> None:
         """Schedule `callback(argument)` for when all records so far are durable, typically to count a local vote."""
         self._durable_callbacks.append((self.required_write_no, callback, argument))
 
-    def after_sending(self, callback: Callable[[ArgT], None], argument: ArgT) -> None:
+    def after_sending[ArgT](self, callback: Callable[[ArgT], None], argument: ArgT) -> None:
         """Schedule `callback(argument)` for when the output so far has been taken, so that peers need not wait for it.
 
         This is how a node sends a message to itself. As with any message, other inputs may come first, and it may also

@@ -83,7 +83,7 @@ class ReadinessTracker:
                 f"only {len(peer_progress)} of the required {min_peers} peers have reported their progress"
             )
             return
-        highest = tuple(map(max, local, *peer_progress)) if peer_progress else local
+        highest = tuple(map(max, local, *peer_progress, strict=True)) if peer_progress else local
         if local == highest:
             self._caught_up_as_of_ms = now_ms
             self._watermark = ()

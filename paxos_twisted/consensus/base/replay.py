@@ -4,10 +4,10 @@ from collections.abc import Callable
 
 from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.engine import DecidedRun
-from paxos_twisted.consensus.runs import RangeSet, RunMap, RunT
+from paxos_twisted.consensus.runs import RangeSet, Run, RunMap
 
 
-def collect_decided(
+def collect_decided[RunT: Run](
     applied: Slot,
     recorded_adu: Slot,
     votes: RunMap[RunT],

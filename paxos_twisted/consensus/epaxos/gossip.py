@@ -34,11 +34,15 @@ class ReportTracker:
 
     def add(self, report: Report) -> None:
         """Record a report, which may have been reordered."""
-        self._latest = Report(*(tuple(map(max, old, new)) for old, new in zip(self._latest, report, strict=True)))
+        self._latest = Report(
+            *(tuple(map(max, old, new, strict=True)) for old, new in zip(self._latest, report, strict=True))
+        )
 
     def poll_covered(self) -> Report:
         """Return the latest retained report that is covered."""
-        while self._covered is not self._latest and all(map(le, self._pending.highest, self._instances.executed)):
+        while self._covered is not self._latest and all(
+            map(le, self._pending.highest, self._instances.executed, strict=True)
+        ):
             self._covered, self._pending = self._pending, self._latest
         return self._covered
 
@@ -83,7 +87,7 @@ class Gossip:
             (self.executed, heartbeat.executed),
             (self._settled, heartbeat.settled),
         ):
-            peer_vectors[heartbeat.sender] = tuple(map(max, peer_vectors[heartbeat.sender], reported))
+            peer_vectors[heartbeat.sender] = tuple(map(max, peer_vectors[heartbeat.sender], reported, strict=True))
         self._reports[heartbeat.sender].add(Report(heartbeat.executed, heartbeat.promised, heartbeat.highest))
         for log, highest in zip(self.instances.logs, heartbeat.highest, strict=True):
             log.highest = max(log.highest, highest)
@@ -107,15 +111,15 @@ class Gossip:
             executed = _elementwise_majority(self.executed.values(), self.durable_executed)
         index.settle(executed)
         target = executed if is_index_full else _elementwise_min(self._settled, tuple(index.settled))
-        if self._pending_promised is not None or all(map(le, target, self.durable_promised)):
+        if self._pending_promised is not None or all(map(le, target, self.durable_promised, strict=True)):
             return None
         # Stay at or below the initial deps of recent instances, or proposals in flight would take the slow path.
         limit = list(target)
         for log, settled in zip(self.instances.logs, executed, strict=True):
             for instance in log.list_after(settled):
                 if instance.init_deps is not None:
-                    limit = list(map(min, limit, instance.init_deps))
-        promise = tuple(map(max, limit, self.durable_promised))
+                    limit = list(map(min, limit, instance.init_deps, strict=True))
+        promise = tuple(map(max, limit, self.durable_promised, strict=True))
         return None if promise == self.durable_promised else promise
 
     def record_promise(self, promise: Deps, write_no: int) -> None:
@@ -136,7 +140,7 @@ class Gossip:
         """
         self._local_reports.add(Report(self.durable_executed, self.durable_promised, self.instances.highest))
         promises = {node: reports.poll_covered().promised for node, reports in self._reports.items()}
-        local = tuple(map(min, self._local_reports.poll_covered().promised, self.durable_executed))
+        local = tuple(map(min, self._local_reports.poll_covered().promised, self.durable_executed, strict=True))
         floor = _elementwise_majority(promises.values(), local) if is_index_full else _elementwise_min(promises, local)
         self.index.advance_floor(floor)
 
@@ -166,7 +170,7 @@ class Gossip:
         """Return the number of instances by which this replica trails its connected peers."""
         highest = list(self.instances.executed)
         for node in sorted(connected & self.executed.keys()):
-            highest = list(map(max, highest, self.executed[node]))
+            highest = list(map(max, highest, self.executed[node], strict=True))
         return sum(highest) - sum(self.instances.executed)
 
     def select_source(self, replica: int, slot: int, connected: frozenset[NodeId]) -> NodeId | None:
@@ -195,7 +199,7 @@ class Gossip:
 def _elementwise_min(reported: Mapping[NodeId, Deps], local: Deps) -> Deps:
     minimum = local
     for vector in reported.values():
-        minimum = tuple(map(min, minimum, vector))
+        minimum = tuple(map(min, minimum, vector, strict=True))
     return minimum
 
 

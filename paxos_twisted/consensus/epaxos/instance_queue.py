@@ -183,7 +183,7 @@ class InstanceQueue:
         limit = self._per_key_limit
         in_flight = self._in_flight_by_key
         unblocked: list[QueueEntry] = []
-        for entry in map(QueueEntry, split_run(batch.body, batch.count), accesses):
+        for entry in map(QueueEntry, split_run(batch.body, batch.count), accesses, strict=True):
             access = entry.access
             blocking_key = next(
                 (self._parked_clients[key][0] for key in access.writes if key in self._parked_clients), None

@@ -151,7 +151,7 @@ class Proposal:
         deps = list(self.instance.deps)
         seq = self.instance.seq
         for other_deps, other_seq in self._pre_accepts.values():
-            deps = list(map(max, deps, other_deps))
+            deps = list(map(max, deps, other_deps, strict=True))
             seq = max(seq, other_seq)
         return tuple(deps), seq
 

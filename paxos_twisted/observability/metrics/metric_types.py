@@ -12,8 +12,6 @@ family with several labels is keyed by tuples, in declaration order. Every label
 A value of None is not exported. `Collector` exposes the values to prometheus_client.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import product

@@ -4,7 +4,7 @@ Nodes in different epochs have no peer links, so the server sends these requests
 """
 
 from collections.abc import Callable, Generator, Iterable, Sequence
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple
 
 from paxos_twisted.common.types import NO_NODE, NodeId, Slot
 from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration
@@ -126,11 +126,10 @@ class LogMessage(NamedTuple):
     is_warning: bool = False
 
 
-Request: TypeAlias = QueryPeers | FetchState | FetchLog | Compute
+Request = QueryPeers | FetchState | FetchLog | Compute
 
-_Result = TypeVar("_Result")
 
-Exchange: TypeAlias = Generator[Request | LogMessage, Any, _Result]
+type Exchange[Result] = Generator[Request | LogMessage, Any, Result]
 """A procedure that yields requests. Each `yield` evaluates to the response or raises `RequestError`."""
 
 

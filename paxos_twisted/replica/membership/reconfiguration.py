@@ -11,7 +11,7 @@ executes each output before it takes the next.
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from operator import attrgetter
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -112,7 +112,7 @@ class StopForUpgrade(NamedTuple):
     problem: str
 
 
-Output: TypeAlias = (
+Output = (
     Request
     | LogMessage
     | SuspendDriver
@@ -129,7 +129,7 @@ Output: TypeAlias = (
 _AWAITED_OUTPUTS: Final = Request | FinishTurn | WriteTransition | StartEpoch | ReplaceLog | StopForUpgrade
 """The outputs after which a procedure cannot continue by itself."""
 
-Procedure: TypeAlias = Generator[Output, Any]
+type Procedure = Generator[Output, Any]
 
 
 class _Handover(NamedTuple):

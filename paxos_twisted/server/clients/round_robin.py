@@ -3,7 +3,7 @@
 from collections import OrderedDict, deque
 from collections.abc import Iterator
 from itertools import islice
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 
 class Owned(Protocol):
@@ -13,10 +13,7 @@ class Owned(Protocol):
     """The user's ID, or the connection if there is none. It must not change."""
 
 
-ItemT = TypeVar("ItemT", bound=Owned)
-
-
-class RoundRobinQueue(Generic[ItemT]):
+class RoundRobinQueue[ItemT: Owned]:
     """A FIFO queue of owners, each with a FIFO queue of distinct items."""
 
     def __init__(self) -> None:

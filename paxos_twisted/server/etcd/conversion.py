@@ -3,7 +3,7 @@
 import secrets
 from collections.abc import Callable
 from hashlib import sha256
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
@@ -13,8 +13,6 @@ from paxos_twisted.apps.etcd.limits import TXN_PARTS_MAX
 from paxos_twisted.server.etcd import pb
 from paxos_twisted.server.etcd.failures import make_error
 from paxos_twisted.server.etcd.submission import LINEARIZABLE, LOGGED, SERIALIZABLE, Route
-
-_Response = TypeVar("_Response", bound=Message)
 
 _NUMERIC_OPERANDS: Final[dict[int, str]] = {
     ops.CompareTarget.VERSION: "version",
@@ -234,7 +232,7 @@ class ResponseFactory:
         self.header.raft_term = max(self.header.raft_term, term)
         self._template = pb.PutResponse(header=self.header).SerializeToString()  # It is field 1 of every response.
 
-    def add_header(self, response: _Response, revision: int) -> _Response:
+    def add_header[Response: Message](self, response: Response, revision: int) -> Response:
         """Set the `header` field of a response, and return the response."""
         response.MergeFromString(self._template)
         response.header.revision = revision  # type: ignore[attr-defined]

@@ -2,16 +2,13 @@
 
 import heapq
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from paxos_twisted.common.limits import FAULT_DELAYED_MESSAGES_MAX
 
-Item = TypeVar("Item")
 
-
-class DelayQueue(Generic[Item]):
+class DelayQueue[Item]:
     """Queue that passes each item to `release` when it is due. Items with equal due times keep their order."""
 
     def __init__(self, clock: IReactorTime, release: Callable[[Item], None]) -> None:

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
 from functools import cached_property, wraps
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Protocol, TypeVar, dataclass_transform, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Protocol, dataclass_transform, overload
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -19,9 +19,6 @@ from paxos_twisted.statemachine.enums import allow_hiding
 from paxos_twisted.statemachine.state_machine import MetricSpec
 from paxos_twisted.statemachine.tables.scope import require_new_operations
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS
-
-Function = TypeVar("Function", bound=Callable[..., Any])
-Row = TypeVar("Row")
 
 OPTIONS_ATTRIBUTE: Final = "__paxos_options__"
 """The attribute of a function in which `command` and `query` store its `MethodOptions`."""
@@ -47,7 +44,7 @@ class Message(
         return False
 
 
-def replace(row: Row, /, **changes: Any) -> Row:
+def replace[Row](row: Row, /, **changes: Any) -> Row:
     """Return a copy of a `Record` or a dataclass with other values for some fields.
 
     Args:
@@ -227,9 +224,9 @@ Strings = str | Sequence[str]
 
 
 @overload
-def command(function: Function, /) -> Function: ...
+def command[Function: Callable[..., Any]](function: Function, /) -> Function: ...
 @overload
-def command(
+def command[Function: Callable[..., Any]](
     *,
     internal: bool = False,
     permissions: Strings = ALL_PERMISSIONS,
@@ -272,9 +269,9 @@ def command(
 
 
 @overload
-def query(function: Function, /) -> Function: ...
+def query[Function: Callable[..., Any]](function: Function, /) -> Function: ...
 @overload
-def query(
+def query[Function: Callable[..., Any]](
     *,
     permissions: Strings = ALL_PERMISSIONS,
     keys: Strings = (),

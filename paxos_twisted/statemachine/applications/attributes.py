@@ -10,7 +10,6 @@ from operator import is_
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
-from paxos_twisted.common.types import FrozenDict
 from paxos_twisted.statemachine.applications.application import Application, MetricsProvider
 from paxos_twisted.statemachine.tables.index import Index
 from paxos_twisted.statemachine.tables.table import Table
@@ -18,7 +17,7 @@ from paxos_twisted.statemachine.topics import Topic, Topics
 
 STATE_HINT: Final = "keep state in a Table, or assign derived data in rebuild_indexes"
 
-_READ_ONLY_MAPPINGS: Final = (MappingProxyType, FrozenDict)
+_READ_ONLY_MAPPINGS: Final = (MappingProxyType, frozendict)
 
 Container = Table[Any, Any] | Topic[Any] | Topics[Any]
 
@@ -62,7 +61,7 @@ class Helper:
         value = self._value
         original = self._contents
         current = _get_contents(value)
-        if list(current) == list(original) and all(map(is_, current.values(), original.values())):
+        if list(current) == list(original) and all(map(is_, current.values(), original.values(), strict=True)):
             return False
         if isinstance(value, list):
             value[:] = original.values()

@@ -9,12 +9,10 @@ EPaxos would have to order all of those commands too.
 """
 
 from collections.abc import Callable
-from typing import Any, Concatenate, Final, ParamSpec
+from typing import Any, Concatenate, Final
 
 from paxos_twisted.statemachine.tables.scope import MethodScope
 from paxos_twisted.statemachine.tables.table import Table
-
-P = ParamSpec("P")
 
 Timer = tuple[int, bytes]
 """The Unix time in milliseconds at which a call is due, and its encoding."""
@@ -47,7 +45,7 @@ class Context:
         request.has_read_time = True
         return max(request.time_ms, request.clock.get(_LATEST, 0))
 
-    def schedule(
+    def schedule[**P](
         self, at_ms: int, method: Callable[Concatenate[Any, P], object], /, *args: P.args, **kwargs: P.kwargs
     ) -> None:
         """Set a timer, which runs an internal command once. Setting an identical timer again has no effect.
@@ -72,7 +70,7 @@ class Context:
             raise ValueError(f"expected a Unix time in milliseconds, such as context.now_ms + 30_000, got {at_ms!r}")
         request.timers[at_ms, request.encode_timer(method, args, kwargs)] = None
 
-    def cancel(
+    def cancel[**P](
         self, at_ms: int, method: Callable[Concatenate[Any, P], object], /, *args: P.args, **kwargs: P.kwargs
     ) -> None:
         """Delete a timer, if it has not run yet.

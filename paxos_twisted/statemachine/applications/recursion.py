@@ -1,8 +1,7 @@
 """A limit on the depth of a command's recursion that is the same on every replica.
 
-Python's own limit is not. It includes the node's frames, which differ between serving and replaying. Python 3.11 also
-counts comprehensions and calls within C, and later versions do not. A command that is close to that limit could succeed
-on one replica and fail on another, so a `RecursionError` has to stop the node.
+Python's own limit is not. It includes the node's frames, which differ between serving and replaying. A command that
+is close to that limit could succeed on one replica and fail on another, so a `RecursionError` has to stop the node.
 
 `DepthLimit` therefore counts only the frames of the application's own named functions, and rejects the command well
 before Python would. Counting needs a profile hook, which makes a method several times slower. It is installed only for

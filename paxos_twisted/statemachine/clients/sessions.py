@@ -38,7 +38,7 @@ from collections import Counter, deque
 from collections.abc import Sequence
 from enum import IntEnum
 from itertools import islice
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Self
 from zlib import crc32
 
 import msgspec
@@ -48,8 +48,6 @@ from paxos_twisted.common.types import NO_SLOT, Slot
 from paxos_twisted.protocol.command import Command, KeyedCommand, Rejection
 from paxos_twisted.statemachine.tables.table import EncodedRows, ShardedTable, Table
 from paxos_twisted.statemachine.users import extract_user_id, select_evictions
-
-Result = TypeVar("Result")
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -67,7 +65,7 @@ UNPACKED_RESULT_BYTES = 32
 """Accounted size of an unpacked result. A `bytes` result counts at its length."""
 
 
-class Session(msgspec.Struct, Generic[Result], array_like=True, gc=False):
+class Session[Result](msgspec.Struct, array_like=True, gc=False):
     """The cached results that one client has not acknowledged yet."""
 
     created: Slot

@@ -13,7 +13,7 @@ known, so their order is total. The cost is that a computed value must be stored
 from collections.abc import Callable, Iterator
 from itertools import islice
 from operator import attrgetter, itemgetter
-from typing import Any, Final, Generic, Protocol, Self, TypeVar
+from typing import Any, Final, Protocol, Self
 
 import msgspec
 from msgspec import inspect
@@ -21,9 +21,6 @@ from sortedcontainers import SortedList
 
 from paxos_twisted.statemachine.tables.ordering import KeyRange, SortKey, make_sort_key
 from paxos_twisted.statemachine.tables.scope import Scope
-
-Key = TypeVar("Key")
-Row = TypeVar("Row")
 
 ABSENT: Final[Any] = object()
 """The row of a key that does not exist."""
@@ -84,7 +81,7 @@ class IndexedRows(Protocol):
     def __getitem__(self, key: Any, /) -> Any: ...
 
 
-class Index(Generic[Key, Row]):
+class Index[Key, Row]:
     """The rows of a table, in the order of some of their fields. Create one with `Table.add_index`.
 
     Rows with equal fields are in key order. None comes first, an `Enum` sorts by its value, and a naive `datetime`

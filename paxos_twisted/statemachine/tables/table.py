@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, ItemsView, Iterable, Iterator, MutableMapping, Sequence, ValuesView
 from itertools import chain, islice
 from operator import itemgetter
-from typing import Any, Generic, Protocol, Self, TypeVar, cast, get_args, overload
+from typing import Any, Protocol, Self, cast, get_args, overload
 
 import msgspec
 
@@ -36,7 +36,7 @@ from paxos_twisted.statemachine.tables.table_schema import (
     make_strict_normalizer,
 )
 
-__all__ = ["ABSENT", "EncodedRows", "Key", "Row", "ShardedTable", "Table", "UndoEntry", "roll_back"]
+__all__ = ["ABSENT", "Comparable", "EncodedRows", "ShardedTable", "Table", "UndoEntry", "roll_back"]
 
 
 class Comparable(Protocol):
@@ -44,11 +44,6 @@ class Comparable(Protocol):
 
     def __lt__(self, other: Any, /) -> bool: ...
 
-
-Key = TypeVar("Key", bound=Comparable)
-Row = TypeVar("Row")
-Default = TypeVar("Default")
-NewRow = TypeVar("NewRow")
 
 _encode = msgspec.msgpack.Encoder().encode
 _get_key = itemgetter(0)
@@ -66,7 +61,7 @@ UndoEntry = tuple["Table[Any, Any]", Any, Any]
 """A table, a key and the previous row, or `ABSENT`."""
 
 
-class ShardedTable(Generic[Key, Row]):
+class ShardedTable[Key: Comparable, Row]:
     """Base class for tables made of copy-on-write shards."""
 
     __slots__ = ("_is_shared", "_shards", "name", "row_type")
@@ -167,7 +162,7 @@ def _encode_shards(shards: deque[dict[Any, Any]]) -> Iterator[EncodedRows]:
                 yield from [(1, _encode(row)) for row in group]
 
 
-class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
+class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Row]):
     """A replicated mapping that iterates in ascending key order.
 
     Use it like a `dict`. If an operation raises an exception, its writes are rolled back. Adding or deleting a key
@@ -284,7 +279,7 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
                 derived.update(key, ABSENT, row)
         return derived
 
-    def extend_rows(self, value_type: type[NewRow]) -> Table[Key, NewRow]:
+    def extend_rows[NewRow](self, value_type: type[NewRow]) -> Table[Key, NewRow]:
         """Add fields to the rows. Call this in the `__init__` of a new version of an application.
 
         Existing rows get the defaults of the new fields, and so do those that inherited methods create.
@@ -316,7 +311,7 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
     def get(self, key: Key, /) -> Row | None: ...
 
     @overload
-    def get(self, key: Key, /, default: Row | Default) -> Row | Default: ...
+    def get[Default](self, key: Key, /, default: Row | Default) -> Row | Default: ...
 
     def get(self, key: Key, /, default: Any = None) -> Any:
         """Look up a row.
@@ -618,7 +613,7 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
                 return
 
 
-class _TableItems(ItemsView[Key, Row]):
+class _TableItems[Key: Comparable, Row](ItemsView[Key, Row]):
     """An items view that avoids a search for each key."""
 
     __slots__ = ()
@@ -631,7 +626,7 @@ class _TableItems(ItemsView[Key, Row]):
         return self._mapping.scan(reverse=True)
 
 
-class _TableValues(ValuesView[Row]):
+class _TableValues[Row](ValuesView[Row]):
     """A values view that avoids a search for each key."""
 
     __slots__ = ()

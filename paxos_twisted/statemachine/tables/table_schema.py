@@ -14,7 +14,6 @@ from msgspec import inspect
 
 from paxos_twisted.common.caching import cache_by_class
 from paxos_twisted.common.limits import VALUE_NESTING_MAX
-from paxos_twisted.common.types import FrozenDict
 from paxos_twisted.protocol.command import check_nesting
 from paxos_twisted.statemachine.failures import LimitError
 from paxos_twisted.statemachine.tables.shapes import find_excess
@@ -233,7 +232,7 @@ def _check_fixed_encoding(value: Any) -> None:
                 raise ValueError("the encoding of NaN differs between processors; use None")
             case list() | tuple():
                 pending += part
-            case dict() | FrozenDict():
+            case dict() | frozendict():
                 pending += part.items()
             case msgspec.Struct():
                 pending += msgspec.structs.astuple(part)
@@ -258,7 +257,7 @@ def _has_shape(info: inspect.Type, value: Any) -> bool:
         return _has_shape(info.type, value)
     if isinstance(info, inspect.TupleType | inspect.VarTupleType):
         items = info.item_types if isinstance(info, inspect.TupleType) else repeat(info.item_type)
-        return isinstance(value, tuple) and all(map(_has_shape, items, value))
+        return isinstance(value, tuple) and all(map(_has_shape, items, value, strict=False))
     if isinstance(info, inspect.DateTimeType):
         return isinstance(value, datetime) and value.utcoffset() is not None
     return isinstance(value, _PYTHON_TYPES[type(info)]) and not isinstance(value, datetime)

@@ -466,6 +466,6 @@ def test_membership_changes_option_reconfigures_a_run_that_otherwise_has_none() 
 
 
 def test_no_annotation_names_an_overridden_constant() -> None:
-    """Python 3.14 evaluates annotations lazily, so a decoder would keep the value of the first seed that uses it."""
+    """Python evaluates annotations lazily, so a decoder would keep the value of the first seed that uses it."""
     fields = re.compile(rf"^ +\w+: .*Meta\(.*\b({'|'.join(SMALL_CONSTANTS)})\b", re.MULTILINE)
     assert not [name for module in list_simulated_modules() for name in fields.findall(inspect.getsource(module))]

@@ -1,9 +1,6 @@
-"""An application gets the same treatment on every supported Python, because a cluster may mix them."""
+"""The features that Python has added do not change how an application is treated, because logs outlive interpreters."""
 
-import builtins
 import inspect
-import sys
-from contextlib import suppress
 from enum import Enum, Flag
 from pathlib import Path
 from types import MappingProxyType
@@ -19,7 +16,7 @@ from tests.statemachine.applications.test_application import Replica
 from tests.statemachine.applications.test_indirect_tables import describe_obstacle
 from tests.statemachine.helpers import FAILED, OLD_FORMAT
 
-READ_ONLY_MAPPINGS = [MappingProxyType, *([builtins.frozendict] if sys.version_info >= (3, 15) else [])]
+READ_ONLY_MAPPINGS = [MappingProxyType, frozendict]
 for_each_mapping = pytest.mark.parametrize("freeze", READ_ONLY_MAPPINGS)
 
 
@@ -42,7 +39,7 @@ def make_application(make_contents: Any) -> Any:
 
         @command
         def wrap_set(self) -> Any:
-            return getattr(builtins, "frozendict", dict)(tags={"a", "b"})
+            return frozendict(tags={"a", "b"})
 
     return Holder
 
@@ -87,25 +84,22 @@ def test_set_in_a_frozendict_is_rejected() -> None:
     assert "order of a set" in replica.state.failures[0].text
 
 
-if sys.version_info >= (3, 15):
+@pytest.mark.parametrize("position", ["argument", "return"])
+def test_frozendict_is_refused_in_a_signature(position: str) -> None:
+    class Payments(Application):
+        @command
+        def pay(self, argument: int) -> None:
+            pass
 
-    @pytest.mark.parametrize("position", ["argument", "return"])
-    def test_frozendict_is_refused_in_a_signature(position: str) -> None:
-        class Payments(Application):
-            @command
-            def pay(self, argument: int) -> None:
-                pass
-
-        inspect.unwrap(Payments.pay).__annotations__[position] = list[builtins.frozendict[str, int]]
-        with pytest.raises(TypeError, match="frozendict is not supported"):
-            Replica(Payments)
+    inspect.unwrap(Payments.pay).__annotations__[position] = list[frozendict[str, int]]
+    with pytest.raises(TypeError, match="frozendict is not supported"):
+        Replica(Payments)
 
 
-@pytest.mark.filterwarnings("ignore:in 3.12 __contains__:DeprecationWarning")
 @pytest.mark.parametrize("value", [2, [2]], ids=["hashable", "unhashable"])
 def test_value_of_a_hidden_member_is_not_in_its_enum(value: Any) -> None:
     kind = Enum("Kind", {"OLD": 1, "NEW": value})
-    with HiddenMembers([kind.NEW]).hide(), suppress(TypeError):  # Python 3.11 accepts only members here.
+    with HiddenMembers([kind.NEW]).hide():
         assert 1 in kind
         assert value not in kind
 

@@ -363,7 +363,7 @@ class Invariants:
         self._merge_promises(stored, disk.records)
         for subject, strength in self.promises[node].items():
             remaining = stored.get(subject)
-            if (remaining is None or any(map(gt, strength, remaining))) and not is_superseded(subject):
+            if (remaining is None or any(map(gt, strength, remaining, strict=True))) and not is_superseded(subject):
                 kind, slot = subject
                 self.report_rule_breach(
                     "promise-integrity",
@@ -375,7 +375,7 @@ class Invariants:
         for record in records:
             for subject, strength in self.list_promises(record):
                 known = promises.get(subject)
-                promises[subject] = strength if known is None else tuple(map(max, known, strength))
+                promises[subject] = strength if known is None else tuple(map(max, known, strength, strict=True))
 
     # Process lifecycle
 

@@ -28,7 +28,7 @@ from paxos_twisted.observability.traces.trace_types import TraceLine
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.server.peers.faults import parse_rule
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted_lab.backend import ClusterError, Value
+from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.faults import (
     KILL,
     LEADER_TRANSFER,
@@ -191,7 +191,7 @@ class SimulatedBackend:
             "nodes": f"{len(self.config.members)}, simulated, in virtual time",
         }
 
-    def run(self, script: Callable[[], Awaitable[Value]]) -> Value:
+    def run[Value](self, script: Callable[[], Awaitable[Value]]) -> Value:
         """Run simulation events until the script finishes, and return its result.
 
         Raises:
@@ -268,5 +268,5 @@ class SimulatedBackend:
         return msgspec.convert(status | extra_fields, NodeStatus)
 
 
-async def _as_coroutine(value: Awaitable[Value]) -> Value:
+async def _as_coroutine[Value](value: Awaitable[Value]) -> Value:
     return await value

@@ -2,17 +2,15 @@
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from paxos_twisted.apps.etcd.permissions import find_covering_prefix
-
-Value = TypeVar("Value")
 
 PREFIX_BYTES_MAX: Final = 128
 """Maximum length of an indexed prefix, which bounds the number of lookups per key."""
 
 
-class RangeIndex(Generic[Value]):
+class RangeIndex[Value]:
     """A map from key ranges to values.
 
     Nearly all watches are for a key or a prefix. Each range is therefore stored under a prefix that all of its keys
