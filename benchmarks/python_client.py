@@ -4,7 +4,7 @@ JOB is a `Job` in JSON. The program prints its elapsed time, CPU time and latenc
 `benchmarks`, so that the interpreter of a baseline checkout can run it with that checkout's library.
 """
 
-# ruff: noqa: PLC0415 - each run imports only the library that it measures
+# ruff: noqa: PLC0415 - each run imports only the library that it measures, and a baseline's Python may lack `lazy`
 
 import asyncio
 import itertools

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
+from types import LazyImportType
 from typing import Any, cast
 
 from docutils import nodes
@@ -130,7 +131,8 @@ def list_definitions() -> dict[str, list[Any]]:
     definitions: dict[str, list[Any]] = {}
     for module in [builtins, *(module for name, module in sys.modules.items() if name.startswith("paxos_twisted"))]:
         for name, value in vars(module).items():
-            definitions.setdefault(name, []).append(value)
+            if not isinstance(value, LazyImportType):  # It stands for a name that has not been imported yet.
+                definitions.setdefault(name, []).append(value)
     return definitions
 
 

@@ -3,9 +3,10 @@
 import math
 from collections.abc import AsyncIterator, Callable, Coroutine
 from copy import copy
-from typing import TYPE_CHECKING, Any, Concatenate, Self, overload
+from typing import Any, Concatenate, Self, overload
 
 import msgspec
+lazy from twisted.internet.defer import Deferred
 
 from paxos_twisted.protocol.client import Subscribe
 from paxos_twisted.statemachine.applications.methods import Declined, unwrap_result
@@ -21,13 +22,9 @@ from paxos_twisted_client.exceptions import (
     make_rejection,
 )
 from paxos_twisted_client.runners import AnyRunner, runner_iterator, runner_method
-
-if TYPE_CHECKING:
-    from twisted.internet.defer import Deferred
-
-    from paxos_twisted_client.adapters.asyncio import AsyncioRunner
-    from paxos_twisted_client.adapters.blocking import BlockingRunner
-    from paxos_twisted_client.adapters.twisted import TwistedRunner
+lazy from paxos_twisted_client.adapters.asyncio import AsyncioRunner
+lazy from paxos_twisted_client.adapters.blocking import BlockingRunner
+lazy from paxos_twisted_client.adapters.twisted import TwistedRunner
 
 _subscribe_decoder = msgspec.msgpack.Decoder(Subscribe)
 

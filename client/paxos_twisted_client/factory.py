@@ -28,10 +28,8 @@ from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.etcd import EtcdClient
 from paxos_twisted_client.exceptions import ConfigurationError
 from paxos_twisted_client.kv import KVClient
-
-if TYPE_CHECKING:
-    from paxos_twisted_client.adapters.asyncio import AsyncioRunner
-    from paxos_twisted_client.adapters.twisted import TwistedRunner
+lazy from paxos_twisted_client.adapters.asyncio import AsyncioRunner
+lazy from paxos_twisted_client.adapters.twisted import TwistedRunner, make_reactor_io
 
 CLIENT_CLASSES: Final[dict[str, Any]] = {
     "kv": KVClient,
@@ -88,8 +86,6 @@ class Connection[BlockingClientT, AsyncioClientT, TwistedClientT]:
         self.close()
 
     async def __aenter__(self) -> AsyncioClientT:
-        from paxos_twisted_client.adapters.asyncio import AsyncioRunner  # noqa: PLC0415 - slow to import
-
         return cast(AsyncioClientT, self._attach(AsyncioRunner(self._create_pool)))
 
     async def __aexit__(self, *exc_info: object) -> None:
@@ -143,9 +139,7 @@ class TwistedConnection[TwistedClientT]:
         self._runners: list[TwistedRunner] = []
 
     async def __aenter__(self) -> TwistedClientT:
-        from paxos_twisted_client.adapters import twisted  # noqa: PLC0415 - slow to import
-
-        self._runners.append(twisted.TwistedRunner(partial(self._create_pool, twisted.make_reactor_io(self._reactor))))
+        self._runners.append(TwistedRunner(partial(self._create_pool, make_reactor_io(self._reactor))))
         return cast(TwistedClientT, self._create_client(self._runners[-1]))
 
     async def __aexit__(self, *exc_info: object) -> None:

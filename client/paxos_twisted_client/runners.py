@@ -5,14 +5,13 @@ Every method is a coroutine that awaits only its runner's `perform`. See `paxos_
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Concatenate, Protocol, cast, overload
+from typing import Any, Concatenate, Protocol, cast, overload
 
-if TYPE_CHECKING:  # A program imports only the framework that it uses.
-    from twisted.internet.defer import Deferred
+lazy from twisted.internet.defer import Deferred
 
-    from paxos_twisted_client.adapters.asyncio import AsyncioRunner
-    from paxos_twisted_client.adapters.blocking import BlockingRunner
-    from paxos_twisted_client.adapters.twisted import TwistedRunner
+lazy from paxos_twisted_client.adapters.asyncio import AsyncioRunner
+lazy from paxos_twisted_client.adapters.blocking import BlockingRunner
+lazy from paxos_twisted_client.adapters.twisted import TwistedRunner
 
 type AnyRunner = BlockingRunner | AsyncioRunner | TwistedRunner
 

@@ -6,7 +6,9 @@ processes, on remote hosts and in the simulator, provided that the backend suppo
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable
+from typing import NamedTuple, Protocol, runtime_checkable
+
+lazy from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
 
 from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.checker.failover.model import Event
@@ -17,9 +19,6 @@ from paxos_twisted.observability.traces.trace_types import TraceLine
 from paxos_twisted.security.identity import Identity
 from paxos_twisted_lab.faults import Fault, InjectedFault
 from paxos_twisted_lab.host_load import HostSample
-
-if TYPE_CHECKING:
-    from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
 
 
 class ClusterError(Exception):

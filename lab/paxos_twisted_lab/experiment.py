@@ -15,7 +15,10 @@ Results accumulate in `Experiment.report`, from which the terminal, JSON and HTM
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+lazy from twisted.internet import task
+lazy from twisted.internet.defer import Deferred
 
 from paxos_twisted.admin.admin_client import NodeStatus, find_leader
 from paxos_twisted.admin.consistency_check import (
@@ -28,7 +31,6 @@ from paxos_twisted.admin.consistency_check import (
     overall_verdict,
 )
 from paxos_twisted.common.clock import to_wall_time_ns
-from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.time_format import format_time
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab import faults
@@ -47,15 +49,7 @@ from paxos_twisted_lab.host_load import HostSample, find_longest_lag_s, measure_
 from paxos_twisted_lab.report.analysis import Observations, analyze, measure_outage
 from paxos_twisted_lab.report.model import FaultImpact, Report, ScenarioResult
 from paxos_twisted_lab.windowed_checker import WindowedChecker
-
-if TYPE_CHECKING:
-    from twisted.internet import task
-    from twisted.internet.defer import Deferred
-
-    from paxos_twisted_lab import load as loads
-else:
-    task = LazyModule("twisted.internet.task")
-    loads = LazyModule("paxos_twisted_lab.load")
+lazy from paxos_twisted_lab import load as loads
 
 RECOVERY_TIMEOUT_S: Final = 30.0
 """Time within which a cluster with a quorum must serve clients again. It is about 100 times the typical value."""

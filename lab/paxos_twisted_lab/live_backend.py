@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IStreamClientEndpoint
-from twisted.internet.task import deferLater
+from twisted.internet.task import deferLater, react
 from twisted.internet.threads import deferToThread
 
 from paxos_twisted.admin.admin_client import TIMEOUT_S, AdminClient, NodeError, make_admin_clients, query_all
@@ -135,8 +135,6 @@ class LiveBackend:
         Raises:
             ExperimentInterruptedError: The user pressed Ctrl-C, and the script was canceled.
         """
-        from twisted.internet import task  # noqa: PLC0415 - needed only by this entry point
-
         tune_garbage_collection()  # Frequent collections would traverse the whole history and stall the clients.
         results: list[Value] = []
 
@@ -156,7 +154,7 @@ class LiveBackend:
 
         code: object = None
         try:
-            task.react(start)
+            react(start)
         except SystemExit as error:  # `react` always ends by raising SystemExit.
             code = error.code
         if results:

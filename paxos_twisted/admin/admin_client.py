@@ -8,12 +8,13 @@ from contextlib import contextmanager
 from copy import copy
 from pathlib import Path
 from threading import Lock
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy import ssl
+lazy from http import client as http_client
 
 import msgspec
 
 from paxos_twisted.common.address import Address
-from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.principal import AuthenticationError
 from paxos_twisted.common.resolver import connect
 from paxos_twisted.common.sanitize import escape_control_chars, escape_strings
@@ -33,14 +34,6 @@ from paxos_twisted.security.identity import (
     load_client_identity,
 )
 from paxos_twisted.statemachine.settings import ReplicatedSettings
-
-if TYPE_CHECKING:
-    import ssl
-    from http import client as http_client
-else:
-    ssl = LazyModule("ssl")
-    http_client = LazyModule("http.client")
-
 
 TIMEOUT_S: Final = 2.0
 """Default request timeout. A healthy node responds within milliseconds; a paused node never does."""

@@ -8,7 +8,7 @@ import inspect
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property, partial
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import click
 import msgspec
@@ -18,17 +18,11 @@ from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
 from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.apps.registry import APPLICATIONS, App
 from paxos_twisted.apps.struct_json import to_kebab_case
-from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.words import split_words
 from paxos_twisted.statemachine.applications.methods import Declined, ReturnValue
 from paxos_twisted.statemachine.optional import get_client_operations
-
-if TYPE_CHECKING:
-    from paxos_twisted.apps import argument_parser, value_format
-else:
-    argument_parser = LazyModule("paxos_twisted.apps.argument_parser")
-    value_format = LazyModule("paxos_twisted.apps.value_format")
+lazy from paxos_twisted.apps import argument_parser, value_format
 
 BUILTIN_COMMANDS: Final = {
     "status": "show the connection and round-trip times",

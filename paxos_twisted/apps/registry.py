@@ -15,6 +15,7 @@ from itertools import takewhile
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
+lazy from importlib.metadata import entry_points
 
 import msgspec
 
@@ -124,8 +125,6 @@ APPLICATIONS: Final = {name: App(name, f"{__package__}.{name}", name) for name i
 
 def _list_entry_points() -> dict[str, str]:
     """Return the module of each installed entry point, by name."""
-    from importlib.metadata import entry_points  # noqa: PLC0415 - slow to import and rarely needed
-
     return {entry_point.name: entry_point.module for entry_point in entry_points(group=ENTRY_POINT_GROUP)}
 
 

@@ -13,6 +13,7 @@ from paxos_twisted.common.time_format import format_time
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config
 from paxos_twisted.security.identity import CA_NAME, IdentityError, locate_credentials
+lazy from paxos_twisted.security.ca import check_key_pairs, list_certificates
 
 ANSIBLE_MARK: Final = "written by ansible/deploy.yml"
 """Part of the first line of every configuration that the playbooks write."""
@@ -61,8 +62,6 @@ def renew_command(options: GlobalOptions, users: tuple[str, ...]) -> None:
 
 
 def _issue(options: GlobalOptions, users: tuple[str, ...], *, reissue: bool = False, new_ca: bool = False) -> None:
-    from paxos_twisted.security.ca import check_key_pairs  # noqa: PLC0415 - cryptography is slow to import
-
     config = options.config()
     ca_file = locate_credentials(config.cert_dir) / f"{CA_NAME}.crt"
     if _is_managed_by_ansible(config) and not ca_file.with_suffix(".key").exists():
@@ -92,8 +91,6 @@ def _is_managed_by_ansible(config: Config) -> bool:
 
 
 def _print_certificates(options: GlobalOptions) -> None:
-    from paxos_twisted.security.ca import list_certificates  # noqa: PLC0415 - cryptography is slow to import
-
     config = options.config()
     try:
         certificates = list_certificates(locate_credentials(config.cert_dir))

@@ -20,6 +20,7 @@ from paxos_twisted.common.time_format import format_time_of_day
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.observability.traces.trace_types import DECIDED, FAULT, TraceBatch, TraceLine
+lazy from paxos_twisted.observability.traces.trace_templates import EVENT_TEMPLATES, MESSAGE_TEMPLATES, REDUNDANT_EVENTS
 
 POLL_INTERVAL_S: Final = 0.2
 
@@ -164,12 +165,6 @@ def parse_filter(only: str, node: str, slot: str, client: str) -> TraceFilter:
     """
     kinds = frozenset(only.lower().replace(",", " ").split())
     if kinds:
-        from paxos_twisted.observability.traces.trace_templates import (  # noqa: PLC0415 - loads all engines
-            EVENT_TEMPLATES,
-            MESSAGE_TEMPLATES,
-            REDUNDANT_EVENTS,
-        )
-
         valid_kinds = {
             DECIDED,
             FAULT,

@@ -7,6 +7,7 @@ from types import MappingProxyType
 from typing import Any
 
 import click
+lazy from click.shell_completion import get_completion_class
 
 from paxos_twisted.common.parsing import parse_fraction
 
@@ -110,8 +111,6 @@ def add_completion_command(group: click.Group, program: str) -> None:
     @group.command(help=f"Print a shell completion script.\n\nFor ~/.bashrc: source <({program} completion bash)")
     @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
     def completion(shell: str) -> None:
-        from click.shell_completion import get_completion_class  # noqa: PLC0415 - keeps startup fast
-
         completion_class = get_completion_class(shell)
         assert completion_class is not None
         click.echo(completion_class(group, {}, program, f"_{program.upper()}_COMPLETE").source())

@@ -36,7 +36,7 @@ def monotonic_reactor(install: Callable[[], object] | None = None) -> Any:
     """
     if install is not None:
         install()
-    # the import installs the default reactor
+    # This import installs the default reactor, so it must follow `install`.
     from twisted.internet import reactor as global_reactor  # noqa: PLC0415
 
     reactor: Any = global_reactor

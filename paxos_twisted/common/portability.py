@@ -19,6 +19,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
+lazy import subprocess
+
+lazy import psutil
 
 USES_SELECT: Final = sys.platform == "darwin" or not hasattr(select, "poll")
 """Whether Twisted's default reactor is based on select(2). Twisted avoids poll(2) on macOS."""
@@ -194,8 +197,6 @@ def die_with_parent(parent_pid: int) -> None:
 
 def _run_watchdog(pid: int, parent_pid: int) -> None:
     """Kill process `pid`, which started this watchdog, once it is no longer a child of `parent_pid`."""
-    import psutil  # noqa: PLC0415 - only the watchdog process needs it
-
     with suppress(psutil.NoSuchProcess):
         process = psutil.Process(pid)
         while os.getppid() == pid:
@@ -299,7 +300,5 @@ def list_process_ids() -> list[int]:
     if os.path.exists("/proc/self/stat"):
         names = os.listdir("/proc/")
     else:
-        import subprocess  # noqa: PLC0415 - slow to import, and not needed on Linux
-
         names = subprocess.run(["/bin/ps", "-Ao", "pid="], capture_output=True, text=True, check=False).stdout.split()
     return [int(name) for name in names if name.isdecimal()]

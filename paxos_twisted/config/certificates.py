@@ -8,6 +8,7 @@ from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.config.config import Config, NodeConfig
 from paxos_twisted.config.validation import is_loopback
 from paxos_twisted.security.identity import IdentityError
+lazy from paxos_twisted.security import ca
 
 
 class IssuedCertificates(NamedTuple):
@@ -37,8 +38,6 @@ def ensure_certificates(
         IdentityError: The CA or its key is missing.
         OSError: The directory is not writable.
     """
-    from paxos_twisted.security import ca  # noqa: PLC0415  # cryptography is slow to import.
-
     hosts = {int(node.id): [*_list_hosts(node), *config.tls_extra_names] for node in config.nodes}
     directory = config.cert_dir
     existing = {file.stem for file in directory.glob("*.crt")}

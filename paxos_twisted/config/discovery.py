@@ -8,8 +8,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+lazy import psutil
+
 from paxos_twisted.common.ownership import UntrustedPathError, check_not_planted, find_trusted_uids
 from paxos_twisted.common.text_input import FileError, expand_path
+lazy from paxos_twisted.config.source import read_source
 
 CONFIG_FILENAME: Final = "cluster.yml"
 
@@ -129,8 +132,6 @@ def _is_running(config: Path) -> bool:
     """Return whether any process that `paxoscluster` started for this cluster is alive."""
     with suppress(OSError):
         for pid in re.findall(rb'"pid": (\d+)', config.with_name(PROCESSES_FILENAME).read_bytes()):
-            import psutil  # noqa: PLC0415 - keeps startup fast when there is no local cluster
-
             with suppress(psutil.Error):
                 if any("paxos" in argument for argument in psutil.Process(int(pid)).cmdline()):
                     return True
@@ -156,8 +157,6 @@ def _is_trusted(path: Path, level: int) -> bool:
 
 def peek_application(path: Path) -> str:
     """Return the last part of the application's name or path, without importing it, or "" if the file is invalid."""
-    from paxos_twisted.config.source import read_source  # noqa: PLC0415 - keeps YAML out of --help
-
     try:
         application = read_source(path).content.get("application")
     except FileError:

@@ -22,8 +22,8 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
+lazy import ssl
 
-from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.principal import NODE, OPERATOR, RENEW_HINT, USER, AuthenticationError, Principal
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.text_input import FileError, expand_path, read_bytes, read_lines, read_text
@@ -31,10 +31,8 @@ from paxos_twisted.common.time_format import format_time
 from paxos_twisted.security.cutoffs import CUTOFF_FILE, Cutoff, is_revoked, parse_cutoffs
 
 if TYPE_CHECKING:
-    import ssl
-    from ssl import SSLContext  # In a dataclass, the annotation "ssl.SSLContext" would make Python 3.15 import ssl.
-else:
-    ssl = LazyModule("ssl")
+    # A dataclass evaluates its annotations, so a lazy name in a field would import ssl together with this module.
+    from ssl import SSLContext
 
 
 CERT_DIR_NAME: Final = "certs"

@@ -1,15 +1,9 @@
 """The entry point of `paxosnode` and of the equivalent `python -m paxos_twisted.server`."""
 
 import sys
-from typing import TYPE_CHECKING
 
-from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.server.command_line import VERSION, format_help
-
-if TYPE_CHECKING:
-    from paxos_twisted.server import options
-else:
-    options = LazyModule("paxos_twisted.server.options")
+lazy from paxos_twisted.server import options
 
 
 def main() -> None:

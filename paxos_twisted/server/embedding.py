@@ -15,6 +15,7 @@ from typing import Any, Final
 from twisted.internet.defer import maybeDeferred
 from twisted.internet.selectreactor import SelectReactor
 from twisted.logger import STDLibLogObserver, globalLogPublisher
+lazy from twisted.internet.pollreactor import PollReactor  # It is not available everywhere.
 
 from paxos_twisted.common.portability import USES_SELECT
 from paxos_twisted.config.config import load
@@ -120,12 +121,6 @@ def _run_node(
 
 
 def _make_reactor() -> Any:
-    reactor: Any
-    if USES_SELECT:
-        reactor = SelectReactor()
-    else:
-        from twisted.internet.pollreactor import PollReactor  # noqa: PLC0415 - not available everywhere
-
-        reactor = PollReactor()  # type: ignore[no-untyped-call]
+    reactor: Any = SelectReactor() if USES_SELECT else PollReactor()  # type: ignore[no-untyped-call]
     reactor.seconds = time.monotonic
     return reactor

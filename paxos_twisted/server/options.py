@@ -42,6 +42,13 @@ from paxos_twisted.server.runtime_options import (
     check_skip_slots,
     parse_slots,
 )
+lazy from paxos_twisted.storage.directory import (
+    check_initializable,
+    describe_obsolete_format,
+    get_lock_holder,
+    list_contents,
+)
+lazy from paxos_twisted.storage.errors import StoreError
 
 DESCRIPTION = "A replica of a Paxos-Twisted cluster."
 
@@ -256,13 +263,6 @@ class Options(usage.Options):
         A node that restarts with an empty disk has lost its promises, so this must never happen by accident
         [rule 53].
         """
-        from paxos_twisted.storage.directory import (  # noqa: PLC0415  # Keep --help fast.
-            check_initializable,
-            describe_obsolete_format,
-            list_contents,
-        )
-        from paxos_twisted.storage.errors import StoreError  # noqa: PLC0415
-
         data_dir = self.config.node(node_id).data_dir
         if problem := describe_obsolete_format(data_dir):
             raise ConfigError([problem])
@@ -283,8 +283,6 @@ class Options(usage.Options):
 
     def _check_not_running(self, node_id: NodeId) -> None:
         """Fail if another process has locked the data directory. This gives a clearer error than a port conflict."""
-        from paxos_twisted.storage.directory import get_lock_holder  # noqa: PLC0415  # Keep --help fast.
-
         pid = get_lock_holder(self.config.node(node_id).data_dir)
         if pid is not None:
             raise ConfigError([f"{self.config.path}: node {node_id} is already running with PID {pid}"])
@@ -335,7 +333,9 @@ class Options(usage.Options):
 
 def makeService(options: Options) -> Service:
     """Return the service that dedicates twistd's process to the node. For a daemon, it returns in a child process."""
-    from paxos_twisted.server.daemon.node_process import NodeProcess  # noqa: PLC0415  # Keep --help fast.
+    # Lazy imports would run after the fork, where an error no longer reaches the terminal. Imports at the top of the
+    # module would slow down `twistd --help`.
+    from paxos_twisted.server.daemon.node_process import NodeProcess  # noqa: PLC0415
     from paxos_twisted.server.service import make_node  # noqa: PLC0415
 
     assert options.node_id is not None

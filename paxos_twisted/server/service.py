@@ -58,6 +58,8 @@ from paxos_twisted.storage.directory import create
 from paxos_twisted.transport.gate import GateFactory
 from paxos_twisted.transport.tls import OptionalTlsServerFactory
 from paxos_twisted.transport.transport import SocketFactory
+lazy from paxos_twisted.observability.chat_log import ChatLog
+lazy from paxos_twisted.server.services.auction_opener import AuctionOpener
 
 READY_POLL_S: Final = 0.02
 """Time between readiness checks while `NodeService.when_ready` is waiting."""
@@ -135,8 +137,6 @@ def make_node(
     if runtime_options.applied_log is not None:
         slot_observers.append(AppliedLog(runtime_options.applied_log))
     if config.profile == "lab" and config.shared.application == "chat":
-        from paxos_twisted.observability.chat_log import ChatLog  # noqa: PLC0415  # It imports the application.
-
         slot_observers.append(ChatLog(application))
     extension = find_extension(config.shared.application)
     factory = ComponentFactory(
@@ -157,8 +157,6 @@ def make_node(
         front_ends.append(extension.make_front_end(etcd_address, network, lifecycle, monitor.registry))
     observers: list[EpochObserver] = [monitor, listener, peers, *front_ends]
     if config.auction.duration is not None:
-        from paxos_twisted.server.services.auction_opener import AuctionOpener  # noqa: PLC0415  # It imports the application.
-
         observers.append(AuctionOpener(inputs, config.auction.duration))
     replica = ReplicaService(factory, reactor, lifecycle, storage, observers, tune_gc=tune_gc)
     status = NodeStatusProvider(

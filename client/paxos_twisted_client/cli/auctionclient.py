@@ -1,24 +1,17 @@
 """`auctionclient`: the command-line client for auctions, including automatic bidders."""
 
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
 from paxos_twisted.apps.auction.cli import AuctionCli
-from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.config.option_aliases import CLIENT_ALIASES, OptionAlias, expand_aliases
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
 from paxos_twisted_client.cli.main import build_cli
 from paxos_twisted_client.limits import BENCH_CLIENTS_MAX
-
-if TYPE_CHECKING:
-    from paxos_twisted_client.cli import auction_commands, auction_screen
-else:
-    auction_commands = LazyModule("paxos_twisted_client.cli.auction_commands")
-    auction_screen = LazyModule("paxos_twisted_client.cli.auction_screen")
-
+lazy from paxos_twisted_client.cli import auction_commands, auction_screen
 
 AUCTION_CLI: Final = AuctionCli()
 

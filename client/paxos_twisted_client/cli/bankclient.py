@@ -1,20 +1,15 @@
 """`bankclient`: the command-line client for the bank."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from paxos_twisted.apps.bank.cli import BANK_CLI
 from paxos_twisted.apps.bank.limits import TEST_ACCOUNT_COUNT
-from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted_client.cli.cli_options import ClientSettings, shared_options
 from paxos_twisted_client.cli.main import build_cli
-
-if TYPE_CHECKING:
-    from paxos_twisted_client.cli import ledger_command
-else:
-    ledger_command = LazyModule("paxos_twisted_client.cli.ledger_command")
+lazy from paxos_twisted_client.cli import ledger_command
 
 cli = build_cli(BANK_CLI)
 

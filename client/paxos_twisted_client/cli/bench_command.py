@@ -10,13 +10,14 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from time import monotonic_ns
-from typing import IO, TYPE_CHECKING, Any, Final
+from typing import IO, Any, Final
 
 import click
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 from twisted.internet import task
 from twisted.internet.defer import Deferred, DeferredList, gatherResults
+lazy from twisted.internet.error import CannotListenError
 
 from paxos_twisted.apps.cli import AppCli
 from paxos_twisted.common.address import Address
@@ -40,9 +41,9 @@ from paxos_twisted_client.node_selection import (
     NEAREST,
     make_address_orders,
 )
-
-if TYPE_CHECKING:
-    from paxos_twisted_client.cli.metrics_exporter import MetricsExporter
+lazy from paxos_twisted.transport.errors import describe_network_error
+lazy from paxos_twisted_client.cli.metrics import BenchMetrics
+lazy from paxos_twisted_client.cli.metrics_exporter import MetricsExporter
 
 PROGRESS_PERIOD_S: Final = 0.1
 BENCH_CONNECT_TIMEOUT_S: Final = 2.0
@@ -195,12 +196,6 @@ def _start_exporter(
     """Export the benchmark's metrics. A port in use is an error only if it was requested on the command line."""
     if not (port or default_port or file):
         return None
-    from twisted.internet.error import CannotListenError  # noqa: PLC0415 - keeps startup fast
-
-    from paxos_twisted.transport.errors import describe_network_error  # noqa: PLC0415 - keeps startup fast
-    from paxos_twisted_client.cli.metrics import BenchMetrics  # noqa: PLC0415 - keeps startup fast
-    from paxos_twisted_client.cli.metrics_exporter import MetricsExporter  # noqa: PLC0415 - keeps startup fast
-
     metrics = BenchMetrics(bench.app_cli.application, bench.clients, bench.app_cli.is_rejected)
     try:
         exporter = MetricsExporter(reactor, metrics.registry, port or default_port, file, identity)

@@ -1,23 +1,16 @@
 """`chatclient`: the command-line client for the chat, including its automatic mode."""
 
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
 from paxos_twisted.apps.chat.cli import ChatCli
-from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.config.option_aliases import CLIENT_ALIASES, OptionAlias, expand_aliases
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
 from paxos_twisted_client.cli.main import build_cli
-
-if TYPE_CHECKING:
-    from paxos_twisted_client.cli import chat_commands, chat_screen
-else:
-    chat_commands = LazyModule("paxos_twisted_client.cli.chat_commands")
-    chat_screen = LazyModule("paxos_twisted_client.cli.chat_screen")
-
+lazy from paxos_twisted_client.cli import chat_commands, chat_screen
 
 CHAT_CLI: Final = ChatCli()
 

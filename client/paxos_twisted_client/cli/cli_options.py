@@ -30,6 +30,8 @@ from paxos_twisted.security.identity import (
 from paxos_twisted_client.cluster_file import ClusterTarget, make_target
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.limits import ADDRESSES_MAX
+lazy from paxos_twisted.security.password import derive_login_tokens
+lazy from paxos_twisted.security.password_prompt import prompt_password
 
 DEFAULT_CLUSTER: Final = "local"
 """The default cluster name, matching `paxoscluster up` and `paxosctl config generate`."""
@@ -93,9 +95,6 @@ def prompt_for_identity(certs: Path, user: str) -> Identity:
     Raises:
         IdentityError: The name is invalid, or the CA certificate cannot be loaded from `certs`.
     """
-    from paxos_twisted.security.password import derive_login_tokens  # noqa: PLC0415 - keeps startup fast
-    from paxos_twisted.security.password_prompt import prompt_password  # noqa: PLC0415
-
     check_user_name(user)
     cluster = make_token_identity(certs, user).credentials.principal.cluster
     return make_token_identity(certs, *derive_login_tokens(cluster, user, prompt_password("Password")))

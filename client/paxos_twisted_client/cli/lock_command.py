@@ -2,19 +2,14 @@
 
 import shutil
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
 from paxos_twisted.apps.etcd.limits import LEASE_TTL_MAX_S, LEASE_TTL_MIN_S
-from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted_client.cli.arguments import DataCommand
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
-
-if TYPE_CHECKING:
-    from paxos_twisted_client.cli import locked_job
-else:
-    locked_job = LazyModule("paxos_twisted_client.cli.locked_job")
+lazy from paxos_twisted_client.cli import locked_job
 
 EXIT_NOT_FOUND: Final = 127
 

@@ -9,7 +9,7 @@ import select
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 from click.core import ParameterSource
@@ -20,7 +20,6 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.apps.reserved import ISOLATING_APPS
 from paxos_twisted.common import text_input
 from paxos_twisted.common.click_support import HintingGroup, add_completion_command, add_help_command
-from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.limits import NATIVE_COMMAND_BYTES_MAX
 from paxos_twisted.common.output_file import NamedPath
 from paxos_twisted.common.user_path import UserPath
@@ -32,17 +31,8 @@ from paxos_twisted_client.node_selection import (
     FIRST,
     SELECTION_STRATEGIES,
 )
-
-if TYPE_CHECKING:
-    from paxos_twisted_client.cli import bench_command, manual_mode, pools, single_command
-    from paxos_twisted_client.core import codec
-else:
-    bench_command = LazyModule("paxos_twisted_client.cli.bench_command")
-    manual_mode = LazyModule("paxos_twisted_client.cli.manual_mode")
-    pools = LazyModule("paxos_twisted_client.cli.pools")
-    single_command = LazyModule("paxos_twisted_client.cli.single_command")
-    codec = LazyModule("paxos_twisted_client.core.codec")
-
+lazy from paxos_twisted_client.cli import bench_command, manual_mode, pools, single_command
+lazy from paxos_twisted_client.core import codec
 
 EXIT_CODES_HELP: Final = """\b
 Exit codes:

@@ -4,6 +4,7 @@ import sys
 from typing import Any, Protocol
 
 from rich.console import Console
+lazy from twisted.internet import asyncioreactor
 
 from paxos_twisted.apps.cli import AppCli
 from paxos_twisted.common.clock import monotonic_reactor
@@ -47,8 +48,6 @@ def run_manual(app_cli: AppCli, settings: ClientSettings, manual_factory: Manual
     is_tty = sys.stdin.isatty() and sys.stdout.isatty()
     make_pool = make_silent_pool_factory(app_cli, settings)
     if is_tty:
-        from twisted.internet import asyncioreactor  # noqa: PLC0415 - the prompt runs on asyncio
-
         monotonic_reactor(asyncioreactor.install)
 
     async def run(reactor: Any) -> int:

@@ -5,7 +5,9 @@ from contextlib import suppress
 from datetime import timedelta
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, overload
+from typing import Any, Final, overload
+
+lazy from twisted.internet.defer import Deferred
 
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted_client.client import BaseClient
@@ -46,13 +48,9 @@ from paxos_twisted_client.exceptions import (
 )
 from paxos_twisted_client.kv import to_bytes
 from paxos_twisted_client.runners import AnyRunner, runner_iterator, runner_method
-
-if TYPE_CHECKING:
-    from twisted.internet.defer import Deferred
-
-    from paxos_twisted_client.adapters.asyncio import AsyncioRunner
-    from paxos_twisted_client.adapters.blocking import BlockingRunner
-    from paxos_twisted_client.adapters.twisted import TwistedRunner
+lazy from paxos_twisted_client.adapters.asyncio import AsyncioRunner
+lazy from paxos_twisted_client.adapters.blocking import BlockingRunner
+lazy from paxos_twisted_client.adapters.twisted import TwistedRunner
 
 FIRST_PAGE_KEYS: Final = 32
 PAGE_BYTES: Final = 256 * 1024

@@ -5,14 +5,13 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
 from paxos_twisted.cli.command_line import DurationType
 from paxos_twisted.common.click_support import FractionRange
 from paxos_twisted.common.console import make_console
-from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.output_file import OutputFile, OutputFileType
 from paxos_twisted.config.render import convert_for_file
 from paxos_twisted.consensus.registry import ENGINES
@@ -30,13 +29,8 @@ from paxos_twisted_lab.experiment import Experiment, Reporter
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.load_factor import load_factor
 from paxos_twisted_lab.report.model import Report
-
-if TYPE_CHECKING:
-    from paxos_twisted_lab.experiments import auction as auctions
-    from paxos_twisted_lab.experiments import chat as chats
-else:
-    auctions = LazyModule("paxos_twisted_lab.experiments.auction")
-    chats = LazyModule("paxos_twisted_lab.experiments.chat")
+lazy from paxos_twisted_lab.experiments import auction as auctions
+lazy from paxos_twisted_lab.experiments import chat as chats
 
 # These experiments kill the leader, so they exclude EPaxos. Use `paxoscluster soak` to test that engine.
 _LEADER_ENGINES: Final = click.Choice([name for name in ENGINES if name != "epaxos"])

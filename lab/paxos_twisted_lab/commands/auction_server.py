@@ -21,6 +21,7 @@ from paxos_twisted.config.render import HTTP_PORT_OFFSET, ServiceKeys
 from paxos_twisted_lab.local.cluster import CONFIG_FILE, ClusterError, LocalCluster, has_cluster
 from paxos_twisted_lab.local.joining import claim_node, join_until_ready
 from paxos_twisted_lab.local.ports import are_free
+lazy from paxos_twisted.server import options
 
 DEFAULT_BASE_PORT: Final = 8000
 """The client port in the standby assignment. The servers' own ports follow it."""
@@ -71,8 +72,6 @@ def auction_server(
     config = load(directory / CONFIG_FILE)
     _report(f"starting server {node}; to bid, run: auctionclient --config {config.path}")
     Thread(target=join_until_ready, args=(directory, node, _report), name="join", daemon=True).start()
-    from paxos_twisted.server import options  # noqa: PLC0415 - keeps --help fast
-
     options.main([f"--config={config.path}", f"--node-id={node}", f"--reply-delay={round(reply_delay * 1000)}ms"])
 
 

@@ -7,7 +7,7 @@ import shutil
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from rich.console import Console
@@ -15,7 +15,6 @@ from rich.table import Table
 
 from paxos_twisted.apps.cli_option import application_option
 from paxos_twisted.common.console import make_console
-from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.output_file import OutputFile, OutputFileType
 from paxos_twisted.common.text_input import FileError
 from paxos_twisted.common.user_path import UserPath
@@ -35,13 +34,8 @@ from paxos_twisted_lab.experiments.failover import FAILOVER_FAULTS
 from paxos_twisted_lab.experiments.failover import failover as failover_script
 from paxos_twisted_lab.report.console_svg import render_svg
 from paxos_twisted_lab.script import read_script
-
-if TYPE_CHECKING:
-    from paxos_twisted_lab.experiments import epaxos_examples as examples
-    from paxos_twisted_lab.experiments import soak as soaks
-else:
-    examples = LazyModule("paxos_twisted_lab.experiments.epaxos_examples")
-    soaks = LazyModule("paxos_twisted_lab.experiments.soak")
+lazy from paxos_twisted_lab.experiments import epaxos_examples as examples
+lazy from paxos_twisted_lab.experiments import soak as soaks
 
 
 @click.command()

@@ -7,7 +7,7 @@ import shutil
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
 
 import click
 from rich.console import Console
@@ -15,7 +15,6 @@ from rich.console import Console
 from paxos_twisted.admin.consistency_check import CheckResult, Verdict
 from paxos_twisted.cli.command_line import EXIT_OK, EXIT_UNKNOWN, EXIT_VIOLATION
 from paxos_twisted.common.console import make_console
-from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.output_file import NamedPath
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED
 from paxos_twisted.common.user_path import UserPath
@@ -27,16 +26,9 @@ from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.report.files import write_report
 from paxos_twisted_lab.report.model import Report
 from paxos_twisted_lab.simulator.checks.invariants import InvariantError
-
-if TYPE_CHECKING:
-    from paxos_twisted_lab import live_backend, local_backend
-    from paxos_twisted_lab.machines import backend as remote
-    from paxos_twisted_lab.simulator.world import backend as simulated
-else:
-    live_backend = LazyModule("paxos_twisted_lab.live_backend")
-    local_backend = LazyModule("paxos_twisted_lab.local_backend")
-    remote = LazyModule("paxos_twisted_lab.machines.backend")
-    simulated = LazyModule("paxos_twisted_lab.simulator.world.backend")
+lazy from paxos_twisted_lab import live_backend, local_backend
+lazy from paxos_twisted_lab.machines import backend as remote
+lazy from paxos_twisted_lab.simulator.world import backend as simulated
 
 EXIT_CODE_BY_VERDICT: Final = {Verdict.OK: EXIT_OK, Verdict.UNKNOWN: EXIT_UNKNOWN}
 """Exit codes by verdict. Any other verdict maps to `EXIT_VIOLATION`."""

@@ -3,31 +3,17 @@
 import secrets
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
+lazy from twisted.internet import error as twisted_errors
 
 from paxos_twisted.common.clock import monotonic_reactor
-from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.commands.command_line import directory_option
-
-if TYPE_CHECKING:
-    from twisted.internet import error as twisted_errors
-
-    from paxos_twisted.transport import errors as network_errors
-    from paxos_twisted_lab.webui import bank, cluster, gallery, lessons, play, server, simulation
-else:
-    twisted_errors = LazyModule("twisted.internet.error")
-    network_errors = LazyModule("paxos_twisted.transport.errors")
-    bank = LazyModule("paxos_twisted_lab.webui.bank")
-    cluster = LazyModule("paxos_twisted_lab.webui.cluster")
-    gallery = LazyModule("paxos_twisted_lab.webui.gallery")
-    lessons = LazyModule("paxos_twisted_lab.webui.lessons")
-    play = LazyModule("paxos_twisted_lab.webui.play")
-    server = LazyModule("paxos_twisted_lab.webui.server")
-    simulation = LazyModule("paxos_twisted_lab.webui.simulation")
+lazy from paxos_twisted.transport import errors as network_errors
+lazy from paxos_twisted_lab.webui import bank, cluster, gallery, lessons, play, server, simulation
 
 DEFAULT_PORT: Final = 7090
 

@@ -5,6 +5,8 @@
 FAULT is a key of `INJECTORS`. Both it and ROLES_FILE may be empty.
 """
 
+# ruff: noqa: PLC0415 - storage reads the format version when it is imported, so `emulate_future_version` must run first
+
 import runpy
 import sys
 import time
@@ -34,14 +36,14 @@ def _inject_clock_skew() -> None:
 
 def _inject_disk_full() -> None:
     """Make the disk report no free space."""
-    from paxos_twisted.storage import directory  # noqa: PLC0415
+    from paxos_twisted.storage import directory
 
     directory.get_free_bytes = lambda path: 0
 
 
 def _inject_slow_disk() -> None:
     """Delay each log write by `WRITE_DELAY_MS`."""
-    from paxos_twisted.storage.sqlite_store import SqliteStore  # noqa: PLC0415
+    from paxos_twisted.storage.sqlite_store import SqliteStore
 
     write = SqliteStore._write
 

@@ -36,6 +36,7 @@ from paxos_twisted_lab.machines.backend import RemoteBackend
 from paxos_twisted_lab.machines.metrics import ResultMetrics, make_key
 from paxos_twisted_lab.machines.publisher import SCRAPE_INTERVAL_S, MetricsPublisher, RelayClient
 from paxos_twisted_lab.report.model import Report, ScenarioResult
+lazy from paxos_twisted_lab.report.files import write_report
 
 EXIT_CODES: Final = {Verdict.VIOLATION: 3, Verdict.UNKNOWN: 4}
 STATE_FILE: Final = "state.pickle"
@@ -262,8 +263,6 @@ def run(work_dir: Path, report_dir: Path, name: str) -> None:
 @click.option("--strict", is_flag=True, help="Also fail if a timing check is over its limit.")
 def report(work_dir: Path, report_dir: Path, names: Sequence[str], *, strict: bool) -> None:
     """Write the report for the scenarios NAMES. A scenario without a result counts as inconclusive."""
-    from paxos_twisted_lab.report.files import write_report  # noqa: PLC0415 - slow, and `run` does not need it
-
     state = load_state(work_dir)
     if state is None:
         print("No scenario completed, so there is no report.")

@@ -20,6 +20,7 @@ from paxos_twisted_lab.report.model import (
     VIOLATION,
     Report,
 )
+lazy from paxos_twisted_lab.report import plots
 
 VERDICT_CLASSES: Final = {OK: "good", VIOLATION: "bad", UNKNOWN: "odd", OVER_LIMIT: "late", SKIPPED: "none"}
 
@@ -64,10 +65,9 @@ def render_html(report: Report) -> str:
 def _import_plots() -> Any:
     """Import the plotting module, or return None if matplotlib is not installed."""
     try:
-        from paxos_twisted_lab.report import plots  # noqa: PLC0415 - an optional extra
+        return plots  # The first use of the name runs the import.
     except ImportError:
         return None
-    return plots
 
 
 def _sanitize(value: object) -> object:

@@ -9,7 +9,7 @@ from functools import partial
 from importlib import resources
 from pathlib import Path
 from string import ascii_uppercase
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from rich.console import Console
@@ -19,7 +19,6 @@ from paxos_twisted.apps.cli_option import application_option
 from paxos_twisted.cli.click_group import ProgramGroup
 from paxos_twisted.cli.watch import TracePrinter, filter_options, parse_filter
 from paxos_twisted.common.console import make_console
-from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.output_file import STANDARD_STREAM, OutputFile, OutputFileType, replace_file
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.common.text_input import FileError
@@ -33,21 +32,9 @@ from paxos_twisted_lab.script import Script, read_script
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.counterexamples.core_rules import CORE_RULES
 from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions, Trace
-
-if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator import mutants, mutation, scenario, scenarios, swarm
-    from paxos_twisted_lab.simulator.counterexamples import counterexample as counterexamples
-    from paxos_twisted_lab.simulator.counterexamples import custom_roles, gallery
-else:
-    custom_roles = LazyModule("paxos_twisted_lab.simulator.counterexamples.custom_roles")
-    counterexamples = LazyModule("paxos_twisted_lab.simulator.counterexamples.counterexample")
-    gallery = LazyModule("paxos_twisted_lab.simulator.counterexamples.gallery")
-    mutants = LazyModule("paxos_twisted_lab.simulator.mutants")
-    mutation = LazyModule("paxos_twisted_lab.simulator.mutation")
-    scenario = LazyModule("paxos_twisted_lab.simulator.scenario")
-    scenarios = LazyModule("paxos_twisted_lab.simulator.scenarios")
-    swarm = LazyModule("paxos_twisted_lab.simulator.swarm")
-
+lazy from paxos_twisted_lab.simulator import mutants, mutation, scenario, scenarios, swarm
+lazy from paxos_twisted_lab.simulator.counterexamples import counterexample as counterexamples
+lazy from paxos_twisted_lab.simulator.counterexamples import custom_roles, gallery
 
 EXIT_VIOLATION = 3
 """The exit code for an invariant violation or an undetected or broken mutant."""

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+lazy import psutil
 
 
 class SandboxedProcessCollector(ProcessCollector):
@@ -23,8 +24,6 @@ class PortableProcessCollector:
 
     def collect(self) -> Iterator[Metric]:
         """Yield the current values."""
-        import psutil  # noqa: PLC0415 - not needed on Linux
-
         process = psutil.Process()
         memory = process.memory_info()
         yield CounterMetricFamily("process_cpu_seconds", "Total user and system CPU time.", time.process_time())

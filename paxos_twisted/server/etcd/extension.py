@@ -6,12 +6,12 @@ from paxos_twisted.server.etcd.lock_reports import list_contenders
 from paxos_twisted.server.etcd.watches.native import NativeWatches
 from paxos_twisted.server.extension import Extension
 
+# These need the packages of the `etcd` extra, which a node without an etcd port can do without.
+lazy from paxos_twisted.server.etcd.api import EtcdApi
+lazy from paxos_twisted.server.etcd.port import EtcdService
+
 
 def _make_front_end(address: Any, network: Any, lifecycle: Any, registry: Any) -> Any:
-    # These need the packages of the `etcd` extra, which a node without an etcd port can do without.
-    from paxos_twisted.server.etcd.api import EtcdApi  # noqa: PLC0415
-    from paxos_twisted.server.etcd.port import EtcdService  # noqa: PLC0415
-
     return EtcdService(address, EtcdApi, network, lifecycle, registry)
 
 

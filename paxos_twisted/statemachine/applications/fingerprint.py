@@ -16,6 +16,7 @@ from collections.abc import Collection, Iterator, Mapping
 from functools import cache
 from importlib.util import find_spec, resolve_name
 from typing import Any, Final, NamedTuple
+lazy from importlib.metadata import packages_distributions
 
 from paxos_twisted.common.caching import cache_by_class
 from paxos_twisted.statemachine.enums import find_later_members
@@ -207,8 +208,6 @@ class _CodeCollector:
 @cache
 def _find_distributions() -> Mapping[str, list[str]]:
     """Return the installed distributions that provide each top-level package."""
-    from importlib.metadata import packages_distributions  # noqa: PLC0415 - slow to import and rarely needed
-
     return packages_distributions()
 
 
