@@ -314,7 +314,7 @@ def test_playbooks_read_the_revocations_of_an_old_node(old_release: Release, tmp
     role = root / "ansible/roles/cluster"
     paths = yaml.safe_load((role / "vars/main.yml").read_text())["cluster_revocation_modules"]
     sources = json.dumps([(path, (root / path).read_text()) for path in paths])
-    with closing(create_cluster(old_release, tmp_path / "cluster", {})) as cluster:
+    with create_cluster(old_release, tmp_path / "cluster", {}) as cluster:
         start_nodes(cluster, old_release)
         for command in (("add", "ann"), ("delete", "ann")):
             old_release.run("paxosctl", "--config", cluster.config_path, "user", *command)
