@@ -50,7 +50,7 @@ def get_interpreter_warning() -> str | None:
         return None
     return (
         "Warning: this Python was built without profile-guided optimization, so the nodes need about 10% more CPU "
-        "time per request. To use the distribution's Python: make clean && make bench PYTHON=/usr/bin/python3"
+        "time per request. To use another, such as conda-forge's: make clean && make bench PYTHON=PATH"
     )
 
 
