@@ -130,7 +130,7 @@ def create_checkout(checkout: Path) -> None:
         (checkout / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, checkout / name, follow_symlinks=False)
     requirements = ["--no-deps", *(f"--requirement={ROOT}/requirements/{name}.txt" for name in ("etcd", "build"))]
-    download = [sys.executable, "-m", "pip", "download", "--quiet", "--python-version=3.11", "--only-binary=:all:"]
+    download = [sys.executable, "-m", "pip", "download", "--quiet", "--python-version=3.15", "--only-binary=:all:"]
     subprocess.run([*download, "--dest", checkout / "docker" / "wheels", *requirements], check=True)
     # Podman ignores default_ulimits for containers that set a limit. Debian has no Grafana package.
     services = {f"node{node_id}": {"ulimits": {"nproc": 4096}} for node_id in (1, 2, 3)}
@@ -139,17 +139,25 @@ def create_checkout(checkout: Path) -> None:
 
 
 def import_images(host: PodmanHost, python_image: str, prometheus_image: str, etcdctl_image: str) -> None:
-    """Build equivalents of the upstream images from the virtual lab's Debian tree and the host's programs."""
+    """Build equivalents of the upstream images from the lab's Debian tree, the locked Python and local programs."""
     script = "from virtual.image import ensure_image; print(ensure_image(print))"
     debian = subprocess.check_output([sys.executable, "-c", script], cwd=ROOT / "ansible", text=True).splitlines()[-1]
     extra = host.directory / "extra"
     (extra / "etc").mkdir(parents=True)
     (extra / "etc" / "pip.conf").write_text("[global]\nno-index = true\n")
+    # Like the upstream image, this one has its Python in /usr/local, which precedes Debian's on the PATH.
+    archive = host.directory / "python.tar.gz"
+    build = [sys.executable, "-P", ROOT / "ansible/controller/interpreter.py", ROOT / "requirements/python.json"]
+    subprocess.run([*build, os.uname().machine, archive], check=True)
+    (extra / "usr/local").mkdir(parents=True)
+    subprocess.run(["tar", "-xf", archive, "--strip-components=1", "-C", extra / "usr/local"], check=True)
     unused = "./usr/share/{doc,locale,man},./var/cache,./var/lib/apt,./dev/*"
     host.run(
-        f"tar -cf ../base.tar --exclude={{{unused}}} -C {debian} . -C {extra} ./etc/pip.conf && chmod a+r ../base.tar",
+        f"tar -cf ../base.tar --exclude={{{unused}}} -C {debian} . -C {extra} ./etc/pip.conf ./usr/local"
+        " && chmod a+r ../base.tar",
         uid=0,
     )
+    shutil.rmtree(extra / "usr")  # The builds below would copy it as part of their context.
     host.run(f"docker import ../base.tar {python_image}")
     shutil.copy(shutil.which("prometheus"), extra)
     (extra / "Dockerfile").write_text(f"""
