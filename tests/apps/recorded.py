@@ -1,9 +1,12 @@
-"""Recorded command logs for each application, and a script that replays them under any Python version.
+"""Recorded command logs for each application, and what an earlier release computed from them.
 
 Usage::
 
-    python tests/apps/recorded.py           Print the state and result digests as JSON.
-    python tests/apps/recorded.py record    Regenerate the logs after an operation type has changed.
+    python -m tests.apps.recorded           Print the outcomes as JSON.
+    python -m tests.apps.recorded record    Write the logs that are missing.
+
+`recorded/outcomes.json` is that output from version 0.6.0 on Python 3.11. To add an application, copy this file and
+its directory into that release's source tree, and run it there. It must therefore keep the syntax of Python 3.11.
 
 The logs contain characters from every Unicode category, boundary values and reused sequence numbers. During replay,
 `ExceptionInjector` also makes some operations fail.
@@ -18,26 +21,31 @@ import zlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
+from unittest.mock import patch
 
-ROOT: Final = Path(__file__).parents[2]
-sys.path.insert(0, str(ROOT))  # The package is not installed in the other interpreters.
+import msgspec
 
-import msgspec  # noqa: E402 - see above
-
-from paxos_twisted.apps.auction import operations as auction  # noqa: E402
-from paxos_twisted.apps.bank import state_machine as bank  # noqa: E402
-from paxos_twisted.apps.chat import operations as chat  # noqa: E402
-from paxos_twisted.apps.etcd.generator import EtcdOpGenerator  # noqa: E402
-from paxos_twisted.apps.generator import WorkloadProfile  # noqa: E402
-from paxos_twisted.apps.kv import state_machine as kv  # noqa: E402
-from paxos_twisted.apps.registry import APPLICATIONS, BUILTIN_APPS  # noqa: E402
-from paxos_twisted.common.types import ClientId, Slot  # noqa: E402
-from paxos_twisted.protocol.command import Command  # noqa: E402
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks  # noqa: E402
-from tests.apps.helpers import stamp  # noqa: E402
+from paxos_twisted.apps.auction import operations as auction
+from paxos_twisted.apps.bank import state_machine as bank
+from paxos_twisted.apps.chat import operations as chat
+from paxos_twisted.apps.etcd.generator import EtcdOpGenerator
+from paxos_twisted.apps.generator import WorkloadProfile
+from paxos_twisted.apps.kv import state_machine as kv
+from paxos_twisted.apps.registry import APPLICATIONS, BUILTIN_APPS, find_application
+from paxos_twisted.common.types import ClientId, Slot
+from paxos_twisted.protocol.command import Command
+from paxos_twisted.statemachine.applications.methods import get_interface
+from paxos_twisted.statemachine.applications.versions import get_installed_versions
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from tests.apps.helpers import stamp
 
 RECORDED_APPS: Final = (*BUILTIN_APPS, "etcd")
 LOG_DIR: Final = Path(__file__).parent / "recorded"
+CUSTOM_APP: Final = "depot"
+CUSTOM_FILES: Final = {
+    CUSTOM_APP: LOG_DIR / f"{CUSTOM_APP}.py",
+    **{name: Path(__file__).parents[2] / f"examples/{name}.py" for name in ("counter", "jobs", "simple_bank")},
+}
 COMMAND_COUNT: Final = 1000
 NOW_MS: Final = 1_700_000_000_000
 BOUNDARY_VALUES: Final = (0, 1, -1, 5, 99, 10**15, 10**15 + 1, 2**53, 2**62, 2**63 - 1, -(2**63), 2**64 - 1)
@@ -68,9 +76,21 @@ def read_log(name: str) -> bytes:
     return zlib.decompress((LOG_DIR / f"{name}.log").read_bytes())
 
 
+def load_custom(path: Path) -> Any:
+    """Return the state machine of a custom application, without leaving it registered."""
+    with patch.dict(APPLICATIONS):
+        return find_application(str(path)).state_machine()
+
+
+def identify(path: Path) -> dict[str, str]:
+    """Return what a cluster stores to recognize a custom application."""
+    version = get_installed_versions(load_custom(path)).newest
+    return {"fingerprint": version.fingerprint, "schema": version.schema}
+
+
 def replay(name: str) -> dict[str, str]:
     """Apply an application's log and return digests of the final state and of all results."""
-    application = APPLICATIONS[name].state_machine()
+    application = load_custom(CUSTOM_FILES[name]) if name in CUSTOM_FILES else APPLICATIONS[name].state_machine()
     ExceptionInjector(application)
     state = ReplicatedState(application, 3000)
     results = hashlib.sha256()
@@ -172,6 +192,19 @@ class EdgeCaseGenerator:
             )
         )
 
+    def depot(self) -> Any:
+        cls = type(load_custom(CUSTOM_FILES[CUSTOM_APP]).application)
+        name = self.random_name(64)
+        method, *arguments = self.rng.choice(
+            (
+                (cls.stock, name, self.rng.randint(-300, 1000)),
+                (cls.stock, name, self.random_number(-1000, 1000), "used"),
+                (cls.appraise, name, self.rng.choice(("mean", "root", "ratio"))),
+                (cls.extremes,),
+            )
+        )
+        return get_interface(cls).find(method).make_op(arguments, {})
+
 
 def generate_commands(make_op: Callable[[], Any], rng: random.Random) -> Iterator[Command[Any] | None]:
     """Yield commands that include duplicates, reused sequence numbers, no-ops and arbitrary acknowledgments."""
@@ -194,13 +227,14 @@ def generate_commands(make_op: Callable[[], Any], rng: random.Random) -> Iterato
 
 
 def record() -> None:
-    """Regenerate the log of every built-in application."""
-    LOG_DIR.mkdir(exist_ok=True)
-    for name in RECORDED_APPS:
+    """Write the log of every application that has none."""
+    for name in (*RECORDED_APPS, CUSTOM_APP):
+        if (LOG_DIR / f"{name}.log").exists():
+            continue
         rng = random.Random(name)
         make_op = getattr(EdgeCaseGenerator(rng), name)
         log: list[Command[Any] | None] = list(generate_commands(make_op, rng))
-        if name in ("chat", "auction"):
+        if name in ("chat", "auction", CUSTOM_APP):
             times = (NOW_MS + 500 * slot + rng.randrange(10_000) for slot in range(len(log)))
             log = [command and stamp(command, time_ms) for command, time_ms in zip(log, times, strict=True)]
         runs = [msgspec.msgpack.encode(log[start : start + 50]) for start in range(0, len(log), 50)]
@@ -210,4 +244,8 @@ def record() -> None:
 if __name__ == "__main__":
     if sys.argv[1:] == ["record"]:
         record()
-    print(json.dumps({name: replay(name) for name in RECORDED_APPS}))
+    outcomes = {
+        "digests": {name: replay(name) for name in (*RECORDED_APPS, CUSTOM_APP)},
+        "versions": {name: identify(path) for name, path in CUSTOM_FILES.items()},
+    }
+    print(json.dumps(outcomes, indent=2))
