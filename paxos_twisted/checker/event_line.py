@@ -7,6 +7,8 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from paxos_twisted.common.strict_json import check_unique_keys, is_truncated
+
 LINE_CHARS_MAX: Final = 1024 * 1024
 """Maximum line length. Valid events are shorter, because commands are limited to `NATIVE_COMMAND_BYTES_MAX`."""
 
@@ -63,24 +65,22 @@ def parse_event(line: str) -> EventLine:
     if _is_too_deep(text):
         raise HistoryError(f"JSON is nested more than {DEPTH_MAX} levels deep")
     try:
-        return _decode(text)
+        event = _decode(text)
+        check_unique_keys(text)
     except msgspec.ValidationError as error:
         raise HistoryError(str(error)) from error
     except msgspec.DecodeError as error:
-        # msgspec has one exception class for all syntax errors, and calls a number that ends in "-" or "." invalid.
-        if _is_truncated(text) or _is_truncated(text + "0"):
+        if is_truncated(text):
             raise TruncatedEventError("the line ends inside a JSON object; write each event on one line") from error
         if "trailing characters" in str(error):
             raise HistoryError("text follows the JSON object; write one event per line") from error
         raise HistoryError(str(error)) from error
-
-
-def _is_truncated(text: str) -> bool:
-    try:
-        _decode(text)
-    except msgspec.DecodeError as error:
-        return str(error) == "Input data was truncated"
-    return False
+    except ValueError as error:
+        raise HistoryError(str(error)) from error
+    # The checker would ignore this result, which may be the one that shows a violation.
+    if event.type != "ok" and event.result is not UNSET and bytes(event.result) != b"null":
+        raise HistoryError(f'only an "ok" event has a "result", but this one has the type "{event.type}"')
+    return event
 
 
 def _is_too_deep(text: str) -> bool:

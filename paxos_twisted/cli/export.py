@@ -49,6 +49,7 @@ from paxos_twisted.cli.revocations import Revocation, apply_revocation, list_rev
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.principal import NODE, OPERATOR
+from paxos_twisted.common.strict_json import check_unique_keys, is_truncated
 from paxos_twisted.common.text_input import FileError, decode_lines
 from paxos_twisted.common.types import Slot
 from paxos_twisted.common.user_path import UserPath
@@ -72,8 +73,8 @@ REVOCATIONS_TABLE: Final = "paxos.revocations"
 ROW_CHARS_MAX: Final = 64 * 1024 * 1024
 """Maximum length of a row's JSON. A stored row has at most 2 MiB, but escapes and field names multiply that."""
 
-_TEXT_STARTS: Final = frozenset(b"{ \t\r\n\xef\xfe\xff")
-"""The bytes with which an export can start, including those of byte order marks. A backup starts with none of them."""
+_TEXT_STARTS: Final = frozenset(b"{[ \t\r\n\xef\xfe\xff")
+"""The bytes with which JSON can start, including those of byte order marks. A backup starts with none of them."""
 
 _TimeMs = Annotated[int, Meta(ge=0, lt=10**14)]
 
@@ -213,11 +214,12 @@ class _ExportReader:
         for line_number, text in self._split_rows():
             try:
                 raw = msgspec.json.decode(text, type=_RawRow)
+                check_unique_keys(text)
                 if raw.table == EXPORT_TABLE:
                     self._read_marker(raw)
                     continue
             except (ValueError, msgspec.DecodeError, RecursionError) as error:
-                if self.begin is not None and self._end is None and not text.endswith("\n"):
+                if self.begin is not None and self._end is None and not text.endswith("\n") and is_truncated(text):
                     break  # The file ends in the middle of this row.
                 fail(f"{self._file}:{line_number}: {error}")
             count += 1
@@ -231,6 +233,11 @@ class _ExportReader:
             for number, line in lines:
                 if line.strip() == "{":
                     yield number, self._read_indented_row(number, line, lines)
+                elif line.lstrip().startswith("["):
+                    fail(
+                        f"{self._file}:{number}: expected one row per line, found a JSON array. "
+                        "If it holds the rows, convert it with jq -c '.[]'"
+                    )
                 elif not line.isspace():
                     yield number, line
         except FileError as error:

@@ -82,6 +82,11 @@ WRONG = {
         '{"type":"invoke","process":0,"op":{"kind":"deposit","account":1,"amuont":5}}',
         "1: no model recognizes the operation",
     ),
+    "two results": (STALE.replace("null}", 'null},"result":{"value":"Tromsø"}'), '4: the key "result" occurs twice'),
+    "two values": (STALE.replace("null", 'null,"value":"Tromsø"'), '4: the key "value" occurs twice'),
+    "result of a failure": (PUT + STORED + GET + MISSING.replace("ok", "fail"), '4: only an "ok" event has a "result"'),
+    "result of an unknown": (PUT + STORED.replace("ok", "unknown"), '2: only an "ok" event has a "result"'),
+    "result of an invocation": (GET.replace("}}", '},"result":{"value":null}}'), '1: only an "ok" event has a'),
     "completion first": (STORED, "1: request 0 of client 0 completes (ok) but was never invoked"),
 }
 
@@ -92,6 +97,10 @@ def test_error_names_file_line_and_cause(tmp_path: Path, name: str) -> None:
     result = check(tmp_path, content)
     assert (result.exit_code, result.stdout) == (2, "")
     assert f"h.jsonl:{expected}" in result.stderr
+
+
+def test_null_result_is_no_result(tmp_path: Path) -> None:
+    assert check(tmp_path, CORRECT + GET + '{"type":"fail","process":1,"result": null }\n').exit_code == 0
 
 
 def test_brackets_in_a_string_are_not_nesting(tmp_path: Path) -> None:

@@ -98,6 +98,8 @@ def test_empty_file_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str
             "some.jsonl:1: invalid user name",
         ),
         ('{"table": "paxos.export", "key": "middle", "row": {}}', "some.jsonl:1: table paxos.export has only the keys"),
+        ('{"table": "accounts", "key": 1, "key": 2, "row": 1}', 'some.jsonl:1: the key "key" occurs twice'),
+        ('{"table": "paxos.export", "key": "end", "row": {"rows": 1, "rows": 0}}', '1: the key "rows" occurs twice'),
         ("hello", "some.jsonl:1: JSON is malformed"),
     ],
 )
@@ -209,6 +211,27 @@ def test_missing_line_is_named(tmp_path: Path, exported: list[bytes], omitted: i
     result = restore_lines(tmp_path, exported)
     assert (result.exit_code, (tmp_path / "data").exists()) == (1, False)
     assert message in result.stderr
+
+
+@pytest.mark.parametrize("typo", [(b'"rows"', b'"rowz"'), (b'"row"', b'"rowz"'), (b":3", b":three")])
+def test_typo_in_an_unterminated_last_line_is_named(tmp_path: Path, exported: list[bytes], typo: Any) -> None:
+    result = restore_lines(tmp_path, [*exported[:-1], exported[-1].rstrip().replace(*typo)])
+    assert (result.exit_code, "incomplete" in result.stderr) == (1, False)
+    assert "a.jsonl:5: " in result.stderr
+
+
+def test_cut_row_is_reported_as_incomplete(tmp_path: Path, exported: list[bytes]) -> None:
+    for size in range(1, len(exported[1]) - 1):
+        assert "is incomplete" in restore_lines(tmp_path, [exported[0], exported[1][:size]]).stderr
+
+
+@pytest.mark.parametrize("indent", [None, 2])
+@pytest.mark.parametrize("name", ["a.json", "a.jsonl"])
+def test_array_of_rows_is_named(tmp_path: Path, exported: list[bytes], name: str, indent: int | None) -> None:
+    (tmp_path / name).write_text(json.dumps(list(map(json.loads, exported)), indent=indent))
+    result = paxosctl(tmp_path, "restore", tmp_path / name, "all")
+    assert result.exit_code == 1
+    assert f"{name}:1: expected one row per line, found a JSON array" in result.stderr
 
 
 def test_whole_export_is_restored_and_its_omissions_are_named(tmp_path: Path, exported: list[bytes]) -> None:
