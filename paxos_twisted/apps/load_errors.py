@@ -17,13 +17,16 @@ def report_load_errors(source: str) -> Iterator[None]:
         yield
     except FileError:
         raise
-    except Exception as error:
+    except (Exception, SystemExit) as error:  # Otherwise, the application would choose the program's exit status.
         raise describe_load_error(error, source) from error
 
 
-def describe_load_error(error: Exception, source: str) -> FileError:
+def describe_load_error(error: Exception | SystemExit, source: str) -> FileError:
     """Return the error that `report_load_errors` raises for `error`."""
     file, line = _locate(error) or (source, None)
+    if isinstance(error, SystemExit):
+        advice = 'put code that exits under `if __name__ == "__main__":`'
+        return FileError(file, line, f"{error!r} while the file was being loaded; {advice}")
     text = str(error.msg if isinstance(error, SyntaxError) else error)
     if isinstance(error, SyntaxError | ValueError) and "null bytes" in text:  # Python's complaint about UTF-16.
         subject = "" if line is None else "the module that this line imports is "
@@ -33,7 +36,7 @@ def describe_load_error(error: Exception, source: str) -> FileError:
     return FileError(file, line, " ".join(f"{type(error).__name__}: {text}".split()).removesuffix(":"))
 
 
-def _locate(error: Exception) -> tuple[str, int] | None:
+def _locate(error: BaseException) -> tuple[str, int] | None:
     """Return the innermost place in the traceback that belongs to the application, and not to a library it calls."""
     places = [(Path(frame.f_code.co_filename), line) for frame, line in traceback.walk_tb(error.__traceback__)]
     bodies = [frame.f_code.co_name == "<module>" for frame, _ in traceback.walk_tb(error.__traceback__)]

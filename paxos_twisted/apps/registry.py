@@ -303,7 +303,7 @@ def find_application(text: str, base_dir: Path = Path()) -> App | None:
         raise ValueError(f"{spec} is not a valid application: {error}") from error
     except ValueError:
         raise
-    except Exception as error:  # The application's `__init__` has failed.
+    except (Exception, SystemExit) as error:  # The application's `__init__` has failed.
         raise describe_load_error(error, spec) from error
     registered = APPLICATIONS.setdefault(app.name, app)
     if registered.find_component("state_machine", _DEFINITION_TYPES) is not definition:

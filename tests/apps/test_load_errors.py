@@ -33,6 +33,9 @@ def isolate_imports(monkeypatch):
         ("sample_f.py", b"x = " + b"[" * 10_000, "sample_f.py:1: SyntaxError: "),
         ("sample_g.py", b"#" * 5_000_000, "sample_g.py: file exceeds the limit"),
         ("sample_h.py", SOURCE.replace("Table(", "Tabel(").encode(), r"sample_h.py:\d+: NameError: "),
+        ("sample_k.py", b"import sys\nsys.exit(0)\n", r"sample_k.py:2: SystemExit\(0\) while"),
+        ("sample_l.py", b"\n\nraise SystemExit\n", r"sample_l.py:3: SystemExit\(\) while"),
+        ("sample_m.py", SOURCE.replace("Table(", "__import__('sys').exit(0) or Table(").encode(), r"m.py:\d+: SystemE"),
         ("sample_i.v2.py", SOURCE.encode(), "cannot contain a dot; rename it to sample_i_v2.py"),
         ("sample_j.txt", SOURCE.encode(), "sample_j.txt is not a Python file"),
     ],
@@ -65,3 +68,15 @@ def test_faulty_component_of_a_package_is_explained(tmp_path):
     result = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert (result.returncode, "Traceback" in result.stderr) == (2, False)
     assert "cli.py:2: SyntaxError" in result.stderr
+
+
+def test_exit_in_an_installed_module_or_a_component_is_explained(tmp_path):
+    sys.path.append(str(tmp_path))
+    (tmp_path / "sample_script.py").write_text("raise SystemExit(0)\n")
+    (package := tmp_path / "sample_parts").mkdir()
+    (package / "__init__.py").write_text(SOURCE)
+    (package / "model.py").write_text("raise SystemExit(0)\n")
+    with pytest.raises(ValueError, match=r"sample_script\.py:1: SystemExit"):
+        find_application("sample_script")
+    with pytest.raises(ValueError, match=r"model\.py:1: SystemExit"):
+        find_application("sample_parts").make_model()

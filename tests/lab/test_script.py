@@ -26,8 +26,9 @@ SOLUTION = (Path(__file__).parent / "roles" / "solution.py").read_text()
         (b"x = " + b"[" * 5000, "mine.py, line 1: SyntaxError"),
         ("x = 1\n".encode("utf-16"), "mine.py:1: not UTF-8 text"),
         (b"#" * 2**21, "mine.py: file exceeds the limit"),
+        (b"import sys\nsys.exit(0)\n", "mine.py, line 2: SystemExit: 0"),
     ],
-    ids=["syntax", "exception", "nesting", "utf-16", "huge"],
+    ids=["syntax", "exception", "nesting", "utf-16", "huge", "exit"],
 )
 def test_unusable_script_is_a_usage_error(tmp_path, command, arguments, data, message):
     path = tmp_path / "mine.py"

@@ -216,7 +216,7 @@ def _load_experiment(file: Path) -> Any:
         raise click.UsageError(str(error)) from None
     try:
         function = script.run("custom_experiment").get(file.stem)
-    except Exception as error:
+    except (Exception, SystemExit) as error:
         raise click.UsageError(script.describe_error(error)) from None
     if inspect.iscoroutinefunction(function):
         return function
