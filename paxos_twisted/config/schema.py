@@ -409,7 +409,9 @@ def _parse_int(value: YamlValue, constraints: Meta) -> int:
 
 def _parse_string(value: YamlValue, constraints: Meta) -> str:
     if not isinstance(value, str):
-        raise ValueError(f'{quote_value(value)} is not a string; quote it: "{value}"')
+        # The message omits the value, because it may differ from what the file says: `007` has become 7.
+        kind = {bool: "a Boolean", list: "a list", dict: "a mapping"}.get(type(value), "a number")
+        raise ValueError(f"expected a string, but YAML reads this as {kind}; put it in quotes")
     if not value.strip():
         raise ValueError("must not be empty")
     if any(not char.isprintable() for char in value):

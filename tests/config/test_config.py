@@ -135,7 +135,7 @@ INVALID_CONFIGS = [
     (
         "a cluster name that is a number",
         HEADER.replace("demo", "5") + SINGLE_NODE,
-        'cluster.yml:1: cluster: 5 is not a string; quote it: "5"',
+        "cluster.yml:1: cluster: expected a string, but YAML reads this as a number; put it in quotes",
     ),
     (
         "an unknown engine",
@@ -341,7 +341,7 @@ nodes:
  - 7
 """
     assert parse_errors(text) == [
-        'cluster.yml:1: cluster: 12 is not a string; quote it: "12"',
+        "cluster.yml:1: cluster: expected a string, but YAML reads this as a number; put it in quotes",
         "cluster.yml:1: application: required key is missing",
         'cluster.yml:2: alfa: unknown key; did you mean "alpha"?',
         'cluster.yml:3: failure_detector.timout: unknown key; did you mean "timeout"?',
@@ -774,3 +774,13 @@ def test_initial_member_resolves_peers_despite_edited_config(
     assert (
         config(file).with_members(1, config(file).resolve_members(metadata, cached)).shared == config(expected).shared
     )
+
+
+@pytest.mark.parametrize(
+    ("text", "kind"),
+    [("007", "a number"), ("1.10", "a number"), ("TRUE", "a Boolean"), ("[a]", "a list"), ("{a}", "a mapping")],
+)
+def test_advice_to_quote_does_not_show_a_changed_value(text: str, kind: str) -> None:
+    assert parse_errors(HEADER.replace("demo", text) + SINGLE_NODE) == [
+        f"cluster.yml:1: cluster: expected a string, but YAML reads this as {kind}; put it in quotes"
+    ]
