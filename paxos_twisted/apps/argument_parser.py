@@ -21,6 +21,7 @@ from msgspec import NODEFAULT, inspect
 from paxos_twisted.apps.struct_json import escape_field, get_kind
 from paxos_twisted.common.limits import NESTING_MAX
 from paxos_twisted.common.sanitize import quote_value
+from paxos_twisted.common.strict_json import make_object
 from paxos_twisted.statemachine.tables.shapes import is_positional
 
 HEX_PREFIX: Final = "hex:"
@@ -95,7 +96,7 @@ def _read_word(info: inspect.Type, text: str, depth: int) -> Any:
     """Read an argument or the key of a dictionary, in which a string needs no quotes."""
     members = _list_members(info)
     if any(isinstance(member, _FREE_TEXT) for member in members):
-        return _read(info, _interpret_free_text(members, text), depth)
+        return _read(info, _interpret_free_text(members, text, is_key=depth > 0), depth)
     if _is_document(members, text):
         return _read(info, _load_json(text), depth)
     if text in ("0", "1") and {type(member) for member in members} - {inspect.NoneType} == {inspect.BoolType}:
@@ -107,7 +108,7 @@ def _read_word(info: inspect.Type, text: str, depth: int) -> Any:
     return _read(info, text if quoted is None else quoted, depth)
 
 
-def _interpret_free_text(members: list[inspect.Type], text: str) -> Any:
+def _interpret_free_text(members: list[inspect.Type], text: str, *, is_key: bool) -> Any:
     """Return the JSON value of a word whose type allows any text, and perhaps other values.
 
     With `str | None`, the word `null` is None, so the text "null" needs quotes. They are removed only where they are
@@ -117,7 +118,11 @@ def _interpret_free_text(members: list[inspect.Type], text: str) -> Any:
         return _load_json(text)
     for literal in _list_other_values(members, text):
         if not _JSON_LITERAL.fullmatch(text):
-            raise ValueError(f'it is ambiguous; write "{text}" with the quotes for text, or else the value as in JSON')
+            # A shell, a piped line and a JSON key each remove one pair of quotes.
+            place, word = ("a key", json.dumps(f'"{text}"')) if is_key else ("a command", f"'\"{text}\"'")
+            raise ValueError(
+                f"it is ambiguous; write the value as in JSON. Text needs double quotes, so in {place} write {word}"
+            )
         return literal
     inner = quoted = _unquote(text)
     while inner is not None:
@@ -165,21 +170,12 @@ def _load_json(text: str) -> Any:
     # Unlike msgspec, the standard library can report duplicate keys and keep the digits of a number.
     try:
         return json.loads(
-            text, parse_int=_Number, parse_float=_Number, parse_constant=_Number, object_pairs_hook=_make_object
+            text, parse_int=_Number, parse_float=_Number, parse_constant=_Number, object_pairs_hook=make_object
         )
     except RecursionError:
         raise ValueError(_TOO_DEEP) from None
     except json.JSONDecodeError as error:
         raise ValueError(f"it is not valid JSON: {error}") from None
-
-
-def _make_object(pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
-    result = {}
-    for key, value in pairs:
-        if key in result:
-            raise ValueError(f"the key {quote_value(key)} occurs twice")
-        result[key] = value
-    return result
 
 
 # JSON values
@@ -279,7 +275,7 @@ def _read_container(info: Any, value: Any, depth: int, *, is_only: bool) -> Any:
                 raise ValueError(f"expected an array of {len(info.item_types)} items, got {len(value)}")
             return tuple(_read_part(info.item_types[index], item, depth, index) for index, item in enumerate(value))
         case inspect.DictType(), dict():
-            return _make_object(list(_read_entries(info, value, depth)))
+            return make_object(list(_read_entries(info, value, depth)))
         case _, list() if is_positional(info):
             return _read_record(info, _name_items(info, value), depth)
         case _, dict() if _is_record(info):
@@ -331,7 +327,7 @@ def _name_fields(info: Any, value: dict[str, Any], *, is_only: bool) -> dict[str
     names = own_names | names if "kind" not in value else names | own_names
     if unknown := [name for name in value if name not in names]:
         raise ValueError(f"{info.cls.__name__} has no field {unknown[0]!r:.60}")
-    return _make_object([(names[name], item) for name, item in value.items()])
+    return make_object([(names[name], item) for name, item in value.items()])
 
 
 def _is_tag(info: Any, value: Any) -> bool:

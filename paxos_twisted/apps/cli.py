@@ -19,7 +19,7 @@ from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.apps.registry import APPLICATIONS, App
 from paxos_twisted.apps.struct_json import to_kebab_case
 from paxos_twisted.common.sanitize import escape_control_chars
-from paxos_twisted.common.words import split_words
+from paxos_twisted.common.words import format_text, split_words
 from paxos_twisted.statemachine.applications.methods import Declined, ReturnValue
 from paxos_twisted.statemachine.optional import get_client_operations
 lazy from paxos_twisted.apps import argument_parser, value_format
@@ -30,6 +30,9 @@ BUILTIN_COMMANDS: Final = {
     "quit": "exit (or press Ctrl-D)",
 }
 """Commands that manual mode provides for every application, with their help text."""
+
+_BUILTIN_NAMES: Final = {"status": "status", "help": "help", "?": "help", "quit": "quit", "exit": "quit"}
+"""The built-in command that each word stands for, with the preferred word first."""
 
 
 def is_inherited_from_env(context: click.Context, option: click.Parameter) -> bool:
@@ -228,8 +231,7 @@ class AppCli:
         if isinstance(result, Declined):
             return f"rejected: {escape_control_chars(result.text)}"
         if isinstance(result, ReturnValue):
-            text = _format_return_value(result)
-            return text if text == escape_control_chars(text) else value_format.format_json(result.value)
+            return format_text(_format_return_value(result))
         return value_format.format_fields(result)
 
     def format_note(self, op: Any, result: Any) -> str:
@@ -400,7 +402,25 @@ class AppCli:
     @property
     def completions(self) -> dict[str, str]:
         """All commands available in manual mode, mapped to their help text."""
-        return {command.name: command.short_help for command in self.commands} | BUILTIN_COMMANDS
+        return {command.name: command.short_help for command in self.commands} | list_builtins(self)
+
+
+def find_builtin(app_cli: AppCli, word: str) -> str | None:
+    """Return the built-in command that a word runs, or None. A command of the application takes precedence."""
+    name = word.lower()
+    if name not in _BUILTIN_NAMES or any(command.name == name for command in app_cli.commands):
+        return None
+    return _BUILTIN_NAMES[name]
+
+
+def name_builtin(app_cli: AppCli, builtin: str) -> str | None:
+    """Return the word that runs a built-in command, or None if the application has taken all of its words."""
+    return next((word for word in _BUILTIN_NAMES if find_builtin(app_cli, word) == builtin), None)
+
+
+def list_builtins(app_cli: AppCli) -> dict[str, str]:
+    """Return the help text of the available built-in commands, by the word that runs each."""
+    return {word: text for builtin, text in BUILTIN_COMMANDS.items() if (word := name_builtin(app_cli, builtin))}
 
 
 def load_app_cli(app: App) -> AppCli:

@@ -126,3 +126,10 @@ def test_invalid_argument_is_refused_with_its_cause(annotation: Any, text: str, 
     with pytest.raises(ValueError, match=cause) as caught:
         parse_argument(annotation, text)
     assert len(str(caught.value)) < 200
+
+
+def test_advice_on_an_ambiguous_key_works() -> None:
+    with pytest.raises(ValueError, match="ambiguous") as caught:
+        parse_argument(dict[int | str, int], '{"007": 1}')
+    advised = str(caught.value).split()[-1]
+    assert parse_argument(dict[int | str, int], f"{{{advised}: 1}}") == {"007": 1}

@@ -39,8 +39,8 @@ from paxos_twisted_client.core.session import OK, UNKNOWN, Request
 from paxos_twisted_client.core.subscription import Subscription
 
 _INTEGER = re.compile(r"[+-]?\d[\d_']*")
-_AMOUNT = re.compile(r"(?<![^\W_])[A-Z]{0,3}\d")
-"""A number anywhere in a line, as in `1,000`, `$5`, `EUR5` or `bid 100`, but not the end of a name such as `lot7`."""
+_AMOUNT = re.compile(r"\d")
+"""Any digit may belong to an amount, as in `1,000`, `$5` or `bid 100`. No rule can tell `usd50` from a name."""
 
 
 class AuctionScreen:

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from difflib import get_close_matches
 from typing import Any, Final
 
-from paxos_twisted.apps.cli import BUILTIN_COMMANDS, AppCli, CliArgument, CliCommand, InputError
+from paxos_twisted.apps.cli import AppCli, CliArgument, CliCommand, InputError
 
 COMMAND_FIELD: Final = "kind"
 """The pseudo-argument name that stands for the command itself."""
@@ -121,7 +121,7 @@ def find_command(app_cli: AppCli, text: str) -> CliCommand:
     matches = matches or [command for command in app_cli.commands if token and command.name.startswith(token)]
     if len(matches) == 1:
         return matches[0]
-    names = [*(command.name for command in app_cli.commands), *BUILTIN_COMMANDS]
+    names = list(app_cli.completions)
     suggestions = get_close_matches(token, names, n=1)
     hint = f"; did you mean {suggestions[0]}?" if suggestions else f"; expected one of {', '.join(names)}"
     raise InputError(f"unknown command {text[:_QUOTED_CHARS_MAX]!r}{hint}")

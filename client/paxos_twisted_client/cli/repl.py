@@ -5,7 +5,7 @@ import json
 from rich.console import Console
 from rich.text import Text
 
-from paxos_twisted.apps.cli import BUILTIN_COMMANDS, AppCli, InputError
+from paxos_twisted.apps.cli import AppCli, InputError, find_builtin, list_builtins, name_builtin
 from paxos_twisted_client.cli.arguments import parse_prompt_tokens
 from paxos_twisted_client.cli.command_parser import COMMAND_FIELD, CommandBuilder
 from paxos_twisted_client.cli.outcomes import (
@@ -53,9 +53,9 @@ class Repl:
                     f"Type {'an' if self._app_cli.unit[0] in 'aeiou' else 'a'} {self._app_cli.unit}, e.g. ",
                     (self._app_cli.example, "bold"),
                     f", or press Enter to be prompted for {self._app_cli.prompted_inputs}. Type ",
-                    ("help", "bold"),
+                    (name_builtin(self._app_cli, "help") or "Tab", "bold"),
                     " for commands or ",
-                    ("quit", "bold"),
+                    (name_builtin(self._app_cli, "quit") or "Ctrl-D", "bold"),
                     " to exit.",
                 )
             )
@@ -79,19 +79,26 @@ class Repl:
 
     async def _handle_line(self, line: str) -> None:
         tokens = parse_prompt_tokens(self._app_cli.split(line))
-        if not (tokens and self._run_builtin(tokens[0])):
+        if not (tokens and self._run_builtin(*tokens)):
             builder = CommandBuilder.from_tokens(self._app_cli, tokens)
             if not self._terminal.is_interactive:
                 builder.check_complete()
             if await self._prompt_for_missing(builder):
                 await self._execute(builder)
 
-    def _run_builtin(self, name: str) -> bool:
-        """Run one of `BUILTIN_COMMANDS`, or return False if `name` is none of them."""
-        match name.lower():
-            case "quit" | "exit":
+    def _run_builtin(self, word: str, *arguments: str) -> bool:
+        """Run a built-in command, or return False if `word` is not one.
+
+        Raises:
+            InputError: It has arguments. Such a line was meant for the application, and must not end the input.
+        """
+        builtin = find_builtin(self._app_cli, word)
+        if builtin and arguments:
+            raise InputError(f"{word} takes no argument")
+        match builtin:
+            case "quit":
                 self._has_quit = True
-            case "help" | "?":
+            case "help":
                 self._print_help()
             case "status":
                 self._print_status()
@@ -145,9 +152,8 @@ class Repl:
         print_line(self._err, Text(self._terminal.locate(text), style="red"))
 
     def _print_help(self) -> None:
-        lines = [(command.usage, command.short_help) for command in self._app_cli.commands] + list(
-            BUILTIN_COMMANDS.items()
-        )
+        lines = [(command.usage, command.short_help) for command in self._app_cli.commands]
+        lines += list_builtins(self._app_cli).items()
         width = max(len(usage) for usage, _ in lines)
         for usage, help_text in lines:
             print_line(self._out, Text.assemble("  ", (usage.ljust(width), "bold"), f"  {help_text}"))

@@ -238,6 +238,7 @@ def test_chat_screen_shows_text_as_it_was_typed(chat: Client) -> None:
 
 def test_amount_that_is_no_integer_gets_the_status_and_fails(auction: Client) -> None:
     amounts = ["1,000", "10.50", "$5", "5 EUR", "EUR5", "1e3", "1 000", "2k", ".5", "\u20ac20", "bid 100", "/bid 100"]
+    amounts += ["Rs100", "usd50", "bid100", "dollars5", "\u0440\u0443\u0431100"]
     result = auction.run("--auction", "amounts", stdin="\n".join(["/start open", "1", *amounts]), status=2)
     statuses = result.stdout.decode().splitlines()[2:]
     assert ["highest bid 1 by ann" in status for status in statuses] == [True] * len(amounts)
@@ -246,7 +247,7 @@ def test_amount_that_is_no_integer_gets_the_status_and_fails(auction: Client) ->
 
 
 def test_other_text_only_gets_the_status(auction: Client) -> None:
-    result = auction.run("--auction", "words", stdin="/start open\n# round 1\nresult\n?\nlot7\n/status --all\n")
+    result = auction.run("--auction", "words", stdin="/start open\n# round 1\nresult\n?\nlot\n/status --all\n")
     assert result.stdout.count(b"words: live") == 5
 
 

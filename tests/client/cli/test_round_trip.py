@@ -6,12 +6,13 @@ The commands run on a real state machine in this process, in place of a cluster.
 import io
 import json
 import os
+import shlex
 import sys
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, IntEnum
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 from unittest.mock import patch
 from uuid import UUID
 
@@ -32,6 +33,7 @@ from paxos_twisted_client.cli import main, pools, single_command
 from paxos_twisted_client.cli.arguments import parse_prompt_tokens
 from paxos_twisted_client.cli.command_parser import CommandBuilder
 from paxos_twisted_client.core.session import OK, Request
+from tests.client.cli.piped_session import run_piped
 
 
 class Color(Enum):
@@ -72,7 +74,8 @@ class Parcel:
 
 
 TRICKY = ["null", '"null"', '"\\"null\\""', "5", "007", "True", "inf", "[", '"a"', "hex:00", "-v", "--", "#", "a\n", ""]
-TEXT = st.sampled_from(TRICKY) | st.text(st.characters(codec="utf-8"))
+INVISIBLE = ["x\ty", "\u0645\u06cc\u200c\u0631\u0648\u0645", "\U0001f468\u200d\U0001f467", "$'x'"]
+TEXT = st.sampled_from(TRICKY + INVISIBLE) | st.text(st.characters(codec="utf-8"))
 BYTES = TEXT.map(str.encode) | st.binary()
 INTEGERS = st.integers(-(2**63), 2**64 - 1)
 FLOATS = st.floats(allow_nan=False)
@@ -96,6 +99,7 @@ CASES = {
     "optional-str": (str | None, st.none() | TEXT),
     "optional-bytes": (bytes | None, st.none() | BYTES),
     "union": (int | float | bool | str | list[str], INTEGERS | FLOATS | st.booleans() | TEXT | st.lists(TEXT)),
+    "any": (Any, st.none() | INTEGERS | TEXT | st.lists(TEXT)),
     "amount": (int | Decimal, INTEGERS | DECIMALS),
     "list": (list[bytes | float], st.lists(BYTES | FLOATS)),
     "dict": (dict[bytes, Leg], st.dictionaries(BYTES, LEGS)),
@@ -174,6 +178,32 @@ def test_printed_value_can_be_passed_back(echo, name, data):
     assert msgspec.msgpack.encode(echo.op) == expected
 
 
+@pytest.mark.parametrize("name", CASES)
+@settings(max_examples=25)
+@given(data=st.data())
+def test_value_printed_in_a_piped_session_can_be_passed_back(echo, name, data):
+    spec = next(spec for spec in echo.app_cli.commands if spec.name == f"echo-{name}")
+    op = spec.make_op(data.draw(CASES[name][1]))
+    word = echo.app_cli.format_raw(op, echo.machine.apply(op, 0)).decode().removesuffix("\n")
+    printed = run_piped(echo.app_cli, format_command(spec.name, [word])).stdout.removesuffix("\n")
+
+    retyped = printed if printed.startswith("$'") else shlex.quote(printed)
+    session = run_piped(echo.app_cli, f"{spec.name} -- {retyped}")
+    assert msgspec.msgpack.encode(session.ops) == msgspec.msgpack.encode([op])
+
+
+@pytest.mark.parametrize("text", INVISIBLE)
+def test_invisible_characters_are_printed_as_a_word(echo, text):
+    printed = run_piped(echo.app_cli, format_command("echo-str", [text])).stdout.removesuffix("\n")
+    assert run_piped(echo.app_cli, f"echo-str {printed}").ops[0].value == text
+
+
+@pytest.mark.parametrize("text", ["02134", "True", "+5"])
+def test_advice_on_an_ambiguous_word_works(echo, text):
+    advised = run_piped(echo.app_cli, f"echo-any {text}").stderr.split()[-1]
+    assert [op.value for op in run_piped(echo.app_cli, f"echo-any {advised}").ops] == [text]
+
+
 @given(TEXT)
 def test_string_is_printed_as_it_was_passed(echo, text):
     assert echo.run("echo-str", "--", text).stdout_bytes == f"{text}\n".encode()
@@ -181,7 +211,7 @@ def test_string_is_printed_as_it_was_passed(echo, text):
 
 def test_terminal_gets_no_control_characters(echo):
     echo.run("echo-str", "\x1b[2J")
-    assert echo.app_cli.format_result(echo.op, echo.machine.apply(echo.op, 0)) == '"\\u001b[2J"'
+    assert echo.app_cli.format_result(echo.op, echo.machine.apply(echo.op, 0)) == r"$'\x1b[2J'"
 
 
 @given(BYTES.filter(bool))
