@@ -34,7 +34,6 @@ from msgspec import Meta, inspect
 from paxos_twisted.apps.field_names import add_field_names, decode_named
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options
-from paxos_twisted.cli.migration import advise_on_old_export, read_and_convert_backup
 from paxos_twisted.cli.point_in_time import (
     ArchiveReplayer,
     RecoveryTarget,
@@ -64,6 +63,7 @@ from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute
 from paxos_twisted.statemachine.tables.row_validation import RowValidator
 from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.storage.backup import BackupHeader
+lazy from paxos_twisted.cli.migration import advise_on_old_export, read_and_convert_backup
 
 JSONL_SUFFIX: Final = ".jsonl"
 EXPORT_TABLE: Final = "paxos.export"

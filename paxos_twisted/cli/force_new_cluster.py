@@ -27,7 +27,6 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options, print_json, select_nodes
 from paxos_twisted.cli.point_in_time import format_instant
 from paxos_twisted.cli.revocations import Revocation, apply_revocation, apply_revocation_file
-from paxos_twisted.cli.stored_revocations import find_revocations
 from paxos_twisted.common.incarnation import derive_incarnation, extract_start_ms
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Slot
 from paxos_twisted.config.config import Config
@@ -49,6 +48,7 @@ from paxos_twisted.storage.errors import REPLACEMENT_ADVICE, StorageCorruptError
 from paxos_twisted.storage.member_cache import MemberJoinTimes, load_initial_members, load_last_known_members
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted.storage.verify import check_immutable_settings, open_log, verify_store
+lazy from paxos_twisted.cli.stored_revocations import find_revocations
 
 
 class SurvivingState(NamedTuple):

@@ -36,10 +36,10 @@ from paxos_twisted.security.identity import (
     locate_credentials,
     read_revoked_nodes,
 )
-from paxos_twisted.security.password import derive_token, normalize_password
 from paxos_twisted.security.password_prompt import prompt_password
 from paxos_twisted.statemachine.known_permissions import UNKNOWN_PERMISSION
 from paxos_twisted.statemachine.users import TOKENS_MAX, hash_token
+lazy from paxos_twisted.security.password import derive_token, normalize_password
 
 
 class DaysType(click.ParamType[int]):

@@ -1,17 +1,17 @@
 """The files that commands write for later use, and the Click parameter types that name them."""
 
 import os
-import secrets
-import shutil
 import sys
 from contextlib import redirect_stdout
 from pathlib import Path
 from typing import Any, BinaryIO, Final
+lazy import secrets
+lazy import shutil
 
 import click
 
-from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.user_path import UserPath
+lazy from paxos_twisted.common.portability import sync_file
 
 STANDARD_STREAM: Final = Path("-")
 """The file name that stands for standard output, or for standard input where a command reads the file."""

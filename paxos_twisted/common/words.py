@@ -12,9 +12,9 @@ Bytes that are not UTF-8 are represented by surrogate escapes, as in `sys.argv`.
 """
 
 import re
-import shlex
 from collections.abc import Sequence
 from typing import Final
+lazy import shlex
 
 from paxos_twisted.common.sanitize import escape_control_chars
 

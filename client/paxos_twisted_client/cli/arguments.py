@@ -5,9 +5,9 @@ positional arguments.
 """
 
 import re
-import shlex
 from collections.abc import Callable, Sequence
 from typing import Any, Final
+lazy import shlex
 
 import click
 

@@ -17,7 +17,6 @@ from paxos_twisted.common.click_support import FractionRange, output_options
 from paxos_twisted.common.text_input import FileError
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, AmbiguousClusterError, find_config
-from paxos_twisted.config.source import read_source
 from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.security.identity import (
     CERT_DIR_NAME,
@@ -27,11 +26,12 @@ from paxos_twisted.security.identity import (
     load_client_identity,
     make_token_identity,
 )
-from paxos_twisted_client.cluster_file import ClusterTarget, make_target
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.limits import ADDRESSES_MAX
+lazy from paxos_twisted.config.source import read_source
 lazy from paxos_twisted.security.password import derive_login_tokens
 lazy from paxos_twisted.security.password_prompt import prompt_password
+lazy from paxos_twisted_client.cluster_file import ClusterTarget, make_target
 
 DEFAULT_CLUSTER: Final = "local"
 """The default cluster name, matching `paxoscluster up` and `paxosctl config generate`."""

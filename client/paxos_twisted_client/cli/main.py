@@ -5,11 +5,11 @@ for an example. A program can supply its own manual mode, and can add commands. 
 line; the modules that run the commands are imported on first use.
 """
 
-import select
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
+lazy import select
 
 import click
 from click.core import ParameterSource

@@ -11,8 +11,8 @@ from typing import Any, Final, NoReturn
 
 import click
 from rich.console import Console, Group
-from rich.live import Live
 from rich.text import Text
+lazy from rich.live import Live
 
 from paxos_twisted import __version__
 from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES, is_available
@@ -21,7 +21,6 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.click_group import ProgramGroup
 from paxos_twisted.cli.command_line import EXIT_CODES_HELP, EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN, fail, new_engine_option
 from paxos_twisted.cli.tables import render_cluster_status
-from paxos_twisted.cli.watch import TracePrinter, make_live_merger
 from paxos_twisted.common.console import make_console
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.stdio import standard_streams
@@ -44,9 +43,10 @@ from paxos_twisted_lab.local.cluster import (
     has_cluster,
 )
 from paxos_twisted_lab.local.ports import are_free
-from paxos_twisted_lab.roles.handler_checks import check_handlers
 from paxos_twisted_lab.roles.loader import RoleError
 from paxos_twisted_lab.script import read_script
+lazy from paxos_twisted.cli.watch import TracePrinter, make_live_merger
+lazy from paxos_twisted_lab.roles.handler_checks import check_handlers
 
 REFRESH_INTERVAL_S: Final = 0.25
 

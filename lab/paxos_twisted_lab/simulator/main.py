@@ -25,13 +25,13 @@ from paxos_twisted.common.text_input import FileError
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.observability.recording.page import render_player
 from paxos_twisted.observability.traces.trace_types import TraceLine
-from paxos_twisted_lab.isolation import Worker, WorkerError
-from paxos_twisted_lab.roles.handler_checks import check_handlers
 from paxos_twisted_lab.roles.loader import HANDLERS, MEMORY_BYTES_MAX, RoleError, load_roles
 from paxos_twisted_lab.script import Script, read_script
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.counterexamples.core_rules import CORE_RULES
 from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions, Trace
+lazy from paxos_twisted_lab.isolation import Worker, WorkerError
+lazy from paxos_twisted_lab.roles.handler_checks import check_handlers
 lazy from paxos_twisted_lab.simulator import mutants, mutation, scenario, scenarios, swarm
 lazy from paxos_twisted_lab.simulator.counterexamples import counterexample as counterexamples
 lazy from paxos_twisted_lab.simulator.counterexamples import custom_roles, gallery
