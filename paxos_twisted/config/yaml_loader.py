@@ -20,7 +20,7 @@ Key = str | int
 KeyPath = tuple[Key, ...]
 """The path to a value, such as ("nodes", 1, "address")."""
 
-YamlValue = None | bool | int | float | str | list["YamlValue"] | dict[str, "YamlValue"]
+type YamlValue = bool | int | float | str | list[YamlValue] | dict[str, YamlValue] | None
 
 DEPTH_MAX: Final = 16
 """Maximum nesting depth. A valid configuration needs three levels."""

@@ -114,7 +114,7 @@ class Handshake:
         return now >= min(self.replied_at + REPLY_TIMEOUT_S, self.started_at + HANDSHAKE_DURATION_S)
 
 
-Source = tuple["Lane", str]
+type Source = tuple[Lane, str]
 """The unit of fairness: an address in one lane. A member thus never pays for the clients on its host."""
 
 

@@ -718,7 +718,7 @@ def test_fenced_replica_snapshot_includes_current_engine_state() -> None:
     driver.join_guard.leave("lost durable state")
     engine_states: list[bytes] = []
     driver.begin_snapshot(lambda builder: engine_states.append(builder._engine_state))
-    assert engine_states == [cast("EPaxos", driver.engine).snapshot_state()]
+    assert engine_states == [cast(EPaxos, driver.engine).snapshot_state()]
 
 
 def voted_runs_after(slot: int, host: FakeHost) -> list[tuple[int, int]]:

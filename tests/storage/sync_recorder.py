@@ -33,7 +33,7 @@ SUCCESS_RESPONSE = struct.Struct("Q16x")
 Directories = dict[int, dict[str, int]]
 """The entries of each directory. Directories and their entries are identified by inode number."""
 
-Image = bytes | tuple[tuple[str, "Image"], ...]
+type Image = bytes | tuple[tuple[str, Image], ...]
 """The contents of a file, or of a directory tree."""
 
 

@@ -145,7 +145,7 @@ def apply_monitored_mutant(mutation: Mutant) -> Iterator[None]:
         if event.get("log_namespace", "").startswith("paxos_twisted") and event["log_level"] >= LogLevel.error:
             errors.append(eventAsText(event, includeTimestamp=False))
 
-    observer = cast("ILogObserver", on_log)
+    observer = cast(ILogObserver, on_log)
     globalLogPublisher.addObserver(observer)
     try:
         with apply_mutant(msgspec.structs.replace(mutation, patch=patch)):

@@ -19,7 +19,7 @@ from paxos_twisted_lab.simulator.tracing.trace import Trace
 from paxos_twisted_lab.simulator.world.cluster import SimCluster, describe
 from paxos_twisted_lab.simulator.world.environment import make_rng
 
-Script = Callable[["Harness"], None]
+type Script = Callable[[Harness], None]
 
 
 class Scenario(msgspec.Struct, frozen=True):

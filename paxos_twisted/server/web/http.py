@@ -127,7 +127,7 @@ def json_response(value: Any, code: int = 200) -> HttpResponse:
     return HttpResponse(code, "application/json", escape_json(body) + b"\n")
 
 
-HttpHandler = Callable[[Request], "HttpResponse | Deferred[HttpResponse]"]
+type HttpHandler = Callable[[Request], HttpResponse | Deferred[HttpResponse]]
 
 
 class HttpEndpoint(Resource):

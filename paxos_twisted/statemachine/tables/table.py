@@ -57,7 +57,7 @@ ROW_GROUP_BYTES_MAX = 16 * 1024
 EncodedRows = tuple[int, bytes]
 """A row count and the concatenated msgpack encodings of that many `[key, row]` pairs."""
 
-UndoEntry = tuple["Table[Any, Any]", Any, Any]
+type UndoEntry = tuple[Table[Any, Any], Any, Any]
 """A table, a key and the previous row, or `ABSENT`."""
 
 
@@ -297,7 +297,7 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
         check_extension(old_type, value_type)
         self._set_types(key_type, value_type)
         self.replace_contents(self.convert(self))
-        return cast("Table[Key, NewRow]", self)
+        return cast(Table[Key, NewRow], self)
 
     def convert(self, old: Table[Key, Any]) -> Self:
         """Return a copy of `old` with this table's row type, which must extend that of `old`."""

@@ -250,7 +250,7 @@ def test_countdown_fits_narrow_terminal() -> None:
     countdown.on_status(STATUS)
     app_cli.format_status_line = lambda: f"ann in auction: {countdown.format_status('ann')}"
     pool = SimpleNamespace(leader="node 1 at 127.0.0.1:7101", last_error="")
-    assert "00:30.5 left" in format_toolbar(app_cli, cast("Any", pool), "local")[:40]
+    assert "00:30.5 left" in format_toolbar(app_cli, cast(Any, pool), "local")[:40]
 
 
 class FakeBidder:

@@ -11,7 +11,7 @@ from paxos_twisted.observability.recording.page import RecordedEvent, RecordedMe
 from paxos_twisted.observability.recording.protocol_state import PaxosState, Phase1State
 from paxos_twisted_lab.webui.lessons import Lesson, LessonAttempt
 
-Facts = Callable[["LessonRun"], Iterator[None]]
+type Facts = Callable[[LessonRun], Iterator[None]]
 """A generator function that checks a lesson's introduction, and then the explanation of one task after each `yield`."""
 
 

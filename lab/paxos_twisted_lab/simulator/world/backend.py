@@ -87,7 +87,7 @@ class SimulatedBackend:
             ),
         )
         assert self.cluster.spec.addresses == self.config.addresses
-        self.clock = cast("IReactorTime", self.cluster.env.clock)
+        self.clock = cast(IReactorTime, self.cluster.env.clock)
         self.now_ns = self.cluster.env.clock.now_ns
         self._lines: list[TraceLine] = []
         for node, host in self.cluster.nodes.items():

@@ -113,7 +113,7 @@ class SimClient:
             timeouts=Timeouts(read_s=read_s, request_s=request_s),
             max_staleness_ms=self._max_staleness_ms,
             io=make_reactor_io(
-                cast("IReactorTime", env.clock),
+                cast(IReactorTime, env.clock),
                 rng=self._rng,
                 now_ns=env.clock.now_ns,
                 endpoint=self._dial,

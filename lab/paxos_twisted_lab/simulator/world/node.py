@@ -183,7 +183,7 @@ class SimNode:
         self._cluster_clock = SkippingClusterClock(
             self._scheduler, self.clock.wall_ms, self.clock.boot_ms, lambda: self.clock.suspended_ms
         )
-        clock = cast("IReactorTime", self._process_clock)
+        clock = cast(IReactorTime, self._process_clock)
         self._connections = ConnectionRegistry(clock, TurnScheduler(clock), {})
         self._host = host = EpochHost(self, FailStopDriver(_reraise), self._connections)
         config = ReconfigurationConfig(

@@ -50,7 +50,7 @@ def start_cluster(engine: str, nodes: int = 3, seed: int = 0, **settings: int) -
 
 def connect(cluster: SimCluster, nodes: list[NodeId], max_staleness_ms: int | None = None) -> Pool:
     env = cluster.env
-    io = make_reactor_io(cast("Any", env.clock), rng=env.client_rng, now_ns=env.clock.now_ns, endpoint=dial(env, 0))
+    io = make_reactor_io(cast(Any, env.clock), rng=env.client_rng, now_ns=env.clock.now_ns, endpoint=dial(env, 0))
     addresses = [parse_address(env.spec.addresses[node]) for node in nodes]
     pool = Pool(addresses, cluster=env.spec.name, application="chat", io=io, max_staleness_ms=max_staleness_ms)
     pool.connect()
