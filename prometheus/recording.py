@@ -14,8 +14,6 @@ The rules diagnose a cluster in steps, each of which uses the results of the ear
 from collections.abc import Mapping
 from typing import Final
 
-from paxos_twisted.common.limits import DISK_RESERVE_BYTES
-from paxos_twisted.replica.status import STALL_TIMEOUT_MS
 from prometheus.rules import RecordingRule
 from prometheus.status import NOT_READY, Status
 from prometheus.thresholds import (
@@ -65,7 +63,7 @@ LATENCY_P99: Final = "cluster:paxos_client_request_duration_seconds:p99_1m"
 DOWN, NO_WRITES, DEGRADED, HEALTHY = 0, 0.5, 1, 2
 """Values of `HEALTH`: no leader or no quorum, writes are refused or stalled, any other problem, and no problem.
 
-`NO_WRITES` is a fraction so that the others keep the values that 0.5.0 recorded.
+`NO_WRITES` is a fraction so that the others keep the values in existing recordings.
 """
 
 
@@ -152,30 +150,11 @@ _DOWN_CONDITIONS: Final[Mapping[float, str]] = {
 # Nodes that are not ready
 
 _LACKS_QUORUM: Final = f"1 + sum by ({_NODE}) ({LINK_UP}) <= on (cluster) group_left () {MEMBERS} / 2"
-_BELOW_RESERVE: Final = f"paxos_disk_free_bytes < {DISK_RESERVE_BYTES}"
-_STALL_WINDOW: Final = f"{STALL_TIMEOUT_MS // 1000}s"
-_WRITES_STUCK: Final = (
-    f"min_over_time(paxos_write_queue_bytes[{_STALL_WINDOW}]) > 0 "
-    f"and changes(paxos_wal_fsync_duration_seconds_count[{_STALL_WINDOW}]) == 0 "
-    f"and paxos_write_queue_bytes offset {_STALL_WINDOW} > 0 and paxos_write_queue_bytes > 0"
-)
-
-_INFERRED: Final = {
-    Status.RECOVERING: "paxos_state_quota_bytes == 0",  # The quota is part of the state that is being recovered.
-    Status.DISK_FULL: f"{_WRITES_STUCK} and {_BELOW_RESERVE}",
-    Status.DISK_STALLED: _WRITES_STUCK,
-    Status.NO_QUORUM: _LACKS_QUORUM,
-    Status.NO_LEADER: "paxos_known_leader_id < 0",
-}
-"""The causes that other metrics reveal on a node of 0.5.0, which does not export `paxos_not_ready`."""
 
 
 def _not_ready(status: Status) -> str:
     """Return an expression for the nodes that are not ready because of `status`."""
-    reported = f'paxos_not_ready{{cause="{NOT_READY[status]}"}} == 1'
-    if status not in _INFERRED:
-        return reported
-    return f"{reported} or ({_INFERRED[status]} unless on ({_NODE}) paxos_not_ready)"
+    return f'paxos_not_ready{{cause="{NOT_READY[status]}"}} == 1'
 
 
 # Links
@@ -229,7 +208,7 @@ _ABSENCE_CONDITIONS: Final[Mapping[float, str]] = {
 }
 
 _IMPAIRMENT_CONDITIONS: Final[Mapping[float, str]] = {
-    Status.OUT_OF_SPACE: f"paxos_disk_space_low == 1 or {_BELOW_RESERVE}",  # 0.5.0 exports only the second.
+    Status.OUT_OF_SPACE: "paxos_disk_space_low == 1",
     Status.LINK_DOWN: BROKEN_LINKS,
     Status.LINK_SLOW: SLOW_LINKS,
     Status.OK: ABSENCE,
@@ -264,9 +243,8 @@ and
 """The clusters with running nodes that are not scraped, so that Prometheus sees no leader or no majority."""
 
 _REFUSAL_CONDITIONS: Final[Mapping[float, str]] = {
-    # The replies also count, because nodes remember that a peer was full after it has stopped, and because those of
-    # 0.5.0 do not export how much space they reserve for snapshots. The range exceeds the alert's `for` duration, which
-    # clients that seldom write would otherwise never fill.
+    # The replies also count, because nodes remember that a peer was full after it has stopped. The range exceeds the
+    # alert's `for` duration, which clients that seldom write would otherwise never fill.
     Status.DISKS_FULL: f"""
   {_FULL_DISKS} >= {MEMBERS} / 2
   or increase(paxos_client_requests_total{{outcome="disk_full"}}[30s]) > 0

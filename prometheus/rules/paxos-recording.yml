@@ -32,7 +32,7 @@ groups:
           or
           20 * group by (cluster, node) (paxos_not_ready{cause="stopping"} == 1)
           or
-          21 * group by (cluster, node) (paxos_not_ready{cause="recovering"} == 1 or (paxos_state_quota_bytes == 0 unless on (cluster, node) paxos_not_ready))
+          21 * group by (cluster, node) (paxos_not_ready{cause="recovering"} == 1)
           or
           22 * group by (cluster, node) (paxos_not_ready{cause="cluster_conflict"} == 1)
           or
@@ -77,7 +77,7 @@ groups:
       # What hampers the node, whether or not it is ready, or 100. See prometheus/status.py.
       - record: node:paxos_impairment:code
         expr: |-
-          50 * group by (cluster, node) (paxos_disk_space_low == 1 or paxos_disk_free_bytes < 67108864)
+          50 * group by (cluster, node) (paxos_disk_space_low == 1)
           or
           51 * group by (cluster, node) (link:paxos_cut:bool == 1 unless on (cluster, node) node:paxos_isolated:bool == 1 unless on (cluster, peer) label_replace(node:paxos_isolated:bool, "peer", "$1", "node", "(.+)") == 1)
           or
@@ -97,17 +97,17 @@ groups:
           or
           30 * group by (cluster, node) (node:paxos_isolated:bool == 1)
           or
-          40 * group by (cluster, node) (paxos_not_ready{cause="disk_full"} == 1 or (min_over_time(paxos_write_queue_bytes[5s]) > 0 and changes(paxos_wal_fsync_duration_seconds_count[5s]) == 0 and paxos_write_queue_bytes offset 5s > 0 and paxos_write_queue_bytes > 0 and paxos_disk_free_bytes < 67108864 unless on (cluster, node) paxos_not_ready))
+          40 * group by (cluster, node) (paxos_not_ready{cause="disk_full"} == 1)
           or
-          41 * group by (cluster, node) (paxos_not_ready{cause="disk_stalled"} == 1 or (min_over_time(paxos_write_queue_bytes[5s]) > 0 and changes(paxos_wal_fsync_duration_seconds_count[5s]) == 0 and paxos_write_queue_bytes offset 5s > 0 and paxos_write_queue_bytes > 0 unless on (cluster, node) paxos_not_ready))
+          41 * group by (cluster, node) (paxos_not_ready{cause="disk_stalled"} == 1)
           or
-          60 * group by (cluster, node) (paxos_not_ready{cause="no_quorum"} == 1 or (1 + sum by (cluster, node) (link:paxos_peer_up:min) <= on (cluster) group_left () cluster:paxos_members:count / 2 unless on (cluster, node) paxos_not_ready) or (1 + sum by (cluster, node) (link:paxos_peer_up:min) <= on (cluster) group_left () cluster:paxos_members:count / 2 and on (cluster, node) paxos_not_ready == 1))
+          60 * group by (cluster, node) (paxos_not_ready{cause="no_quorum"} == 1 or (1 + sum by (cluster, node) (link:paxos_peer_up:min) <= on (cluster) group_left () cluster:paxos_members:count / 2 and on (cluster, node) paxos_not_ready == 1))
           or
           61 * group by (cluster, node) (paxos_not_ready{cause="commit_stalled"} == 1)
           or
           62 * group by (cluster, node) (paxos_not_ready{cause="behind"} == 1)
           or
-          63 * group by (cluster, node) (paxos_not_ready{cause="no_leader"} == 1 or (paxos_known_leader_id < 0 unless on (cluster, node) paxos_not_ready))
+          63 * group by (cluster, node) (paxos_not_ready{cause="no_leader"} == 1)
           or
           64 * group by (cluster, node) (paxos_not_ready{cause="no_cluster_time"} == 1)
           or

@@ -109,10 +109,6 @@ class SyntheticCluster:
         """Make a node report from `start` that it is not ready."""
         self.set("paxos_not_ready", 1, start, node=node, cause=cause)
 
-    def remove_metric(self, metric: str) -> None:
-        """Remove a metric from all nodes, as if they ran a release without it."""
-        self.series = {key: values for key, values in self.series.items() if not key.startswith(f"{metric}{{")}
-
     def set_leader(self, leader: int, start: int) -> None:
         """Change the leader on all nodes from `start`. A leader of 0 means none."""
         for node in self.nodes:

@@ -140,6 +140,7 @@ def hang_disks(cluster: SyntheticCluster, nodes: tuple[int, ...], cause: str = "
 def exhaust_space(cluster: SyntheticCluster, nodes: tuple[int, ...]) -> None:
     for node in nodes:
         cluster.set("paxos_disk_free_bytes", 2**20, START_S, node=node)
+        cluster.set("paxos_disk_space_low", 1, START_S, node=node)
 
 
 def fill_disks(cluster: SyntheticCluster, nodes: tuple[int, ...]) -> None:
@@ -252,14 +253,11 @@ def check_diagnosis(
 
 
 @pytest.mark.requires("promtool")
-@pytest.mark.parametrize("release", ["current", "0.5.0"])
 @pytest.mark.parametrize("name", INCIDENTS)
-def test_incident_is_diagnosed(tmp_path: Path, name: str, release: str) -> None:
+def test_incident_is_diagnosed(tmp_path: Path, name: str) -> None:
     incident, health, cause, statuses = INCIDENTS[name]
     cluster = SyntheticCluster(NOW_S + 1)
     incident(cluster)
-    if release == "0.5.0":
-        cluster.remove_metric("paxos_not_ready")
     check_diagnosis(tmp_path, cluster, health, cause, statuses)
 
 
