@@ -627,14 +627,11 @@ def inspect_data(directory: str, rules: list[CleanupRule]) -> Data:
 
 
 def read_source(release_dir: str) -> Source:
-    """Describe what a release was built from. The version is empty if there is no release."""
+    """Describe what a release was built from. The version is empty if there is no record of that."""
     with contextlib.suppress(ValueError, KeyError, TypeError):
         record = json.loads(read(f"{release_dir}/source.json"))
         return {"version": record["version"], "commits": record["commits"]}
-    # The playbooks of 0.5.0 wrote no record.
-    packages = glob.glob(f"{glob.escape(release_dir)}/lib/python*/site-packages/paxos_twisted-*.dist-info")
-    version = os.path.basename(packages[0])[len("paxos_twisted-") : -len(".dist-info")] if packages else ""
-    return {"version": version, "commits": {}}
+    return {"version": "", "commits": {}}
 
 
 def find_interpreter(release_dir: str) -> str:

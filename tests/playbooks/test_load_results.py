@@ -46,7 +46,7 @@ def test_load_without_results_points_to_its_log(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("counts", "code", "message"),
     [
-        pytest.param({"failed": 0, "unknown": 0}, 0, "9 commands answered, none failed", id="report of 0.5.0"),
+        pytest.param({"failed": 0, "unknown": 0, "unsupported": 0}, 0, "9 commands answered, none failed", id="clean"),
         pytest.param({"failed": 5, "unknown": 1, "unsupported": 6}, 0, "none failed", id="only unsupported calls"),
         pytest.param({"failed": 5, "unknown": 1, "unsupported": 5}, 2, "1 failed or", id="lost request"),
         pytest.param({"failed": 7, "unknown": 0, "unsupported": 5}, 2, "2 failed or", id="failed requests"),

@@ -121,12 +121,6 @@ def test_commit_that_the_checkout_lacks_is_kept(rollback: Any, tmp_path: Path, s
         assert is_release_refused(rollback, installed, {variable: path}) == (variable in refused)
 
 
-def test_version_of_a_release_without_a_record_is_found(tmp_path: Path) -> None:
-    (tmp_path / "lib/python3.11/site-packages/paxos_twisted-0.5.0.dist-info").mkdir(parents=True)
-    facts = load_module(ANSIBLE / "library" / "paxos_facts.py")
-    assert facts.read_source(str(tmp_path))["version"] == "0.5.0"
-
-
 @pytest.mark.parametrize(("ours", "is_refused"), [("", True), ("ann revoked 9\n", True), ("ann deleted 10\r\n", False)])
 def test_cutoffs_are_kept(rollback: Any, ours: str, is_refused: bool) -> None:
     machines = make_machines(("ca.cutoffs", "ann revoked 10\n"))

@@ -40,9 +40,8 @@
           {{ cluster_layout.run_dir }}/load.json on {{ inventory_hostname }}.
       vars:
         cluster_bench: "{{ cluster_load_result.content | b64decode | from_json }}"
-        # After a rollback, the report is that of 0.5.0, which does not count unsupported calls.
         cluster_lost_requests: >-
-          {{ cluster_bench.totals.failed + cluster_bench.totals.unknown - cluster_bench.totals.unsupported | default(0) }}
+          {{ cluster_bench.totals.failed + cluster_bench.totals.unknown - cluster_bench.totals.unsupported }}
 
 - name: Report that there was no test load
   ansible.builtin.debug:
