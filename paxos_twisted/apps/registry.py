@@ -25,7 +25,6 @@ from paxos_twisted.apps.generator import OpGenerator
 from paxos_twisted.apps.load_errors import describe_load_error, report_load_errors
 from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.common.caching import cache_by_class
-from paxos_twisted.common.format_version import OLDEST_FORMAT
 from paxos_twisted.common.text_input import expand_path
 from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
 from paxos_twisted.statemachine.applications.application import Application
@@ -213,14 +212,13 @@ def _check_definition(definition: type[Any], name: str) -> str:
         ValueError: It cannot take over from an earlier version.
     """
     machine_class = get_state_machine_class(definition)
+    check_version_history(machine_class)
     application = machine_class()
     for message_type in application.op_type, application.result_type:
         msgspec.msgpack.Decoder(message_type)
-    application.format = OLDEST_FORMAT  # What only a later format forbids is left to `describe_obstacle`.
     names = [table.name for table in application.tables()]
     if len(set(names)) < len(names):
         raise TypeError(f"the names of tables and topics must be unique, got {', '.join(names)}")
-    check_version_history(machine_class)
     return getattr(definition, "name", name)
 
 

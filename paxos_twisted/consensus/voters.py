@@ -61,7 +61,7 @@ class Health(NamedTuple):
     quorum_ms: int | None = None
     """The time that its fastest peers need for a write, counting as many as complete a quorum with it.
 
-    It is `NO_QUORUM_MS` if too few are within reach, and None from a node that runs 0.5.0.
+    It is `NO_QUORUM_MS` if too few are within reach, and None until the node has reported it.
     """
     is_loading: bool = False
     """Whether it is loading a snapshot. It still votes, but has no state from which to answer clients."""

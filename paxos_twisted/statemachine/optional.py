@@ -1,7 +1,7 @@
 """Optional interfaces of a `StateMachine`, as in hashicorp/raft.
 
 A state machine opts in by inheriting from one. The node checks for each with `isinstance` where it would use it.
-A user's state machine from version 0.5.0, which had no such interfaces, gets them from `implied_interfaces`.
+A user's class that has a member of an interface without inheriting from it is refused.
 """
 
 from abc import abstractmethod
@@ -19,9 +19,6 @@ from paxos_twisted.statemachine.users import UserTable
 
 class Upgradable(StateMachine):
     """A state machine with versions. Each subclass with a higher `version` can succeed it in a running cluster."""
-
-    harmless_edits: ClassVar[Mapping[str, str]] = {}
-    """See `Application.harmless_edits`."""
 
     def take_over(self, previous: StateMachine) -> None:
         """Take the rows of an earlier version, which must not be used afterward. New tables keep their initial rows."""
@@ -102,6 +99,7 @@ class TrimsResults(StateMachine):
         Returns:
             An instance of `result_type` of at most a few hundred bytes.
         """
+        return result
 
 
 class Redacts(StateMachine):
@@ -117,6 +115,7 @@ class Redacts(StateMachine):
         Returns:
             Permissions that are all required. A user who lacks one gets the result from `redact`.
         """
+        return ()
 
     @abstractmethod
     def redact(self, op: Any, result: Any) -> Any:
@@ -129,6 +128,7 @@ class Redacts(StateMachine):
         Returns:
             The instance of `result_type` to send instead.
         """
+        return result
 
 
 class ChecksUsers(StateMachine):
@@ -213,6 +213,7 @@ class HasDeadlines(StateMachine):
         Returns:
             Hashable instances of `op_type`.
         """
+        return ()
 
 
 class UsesLocalClock(StateMachine):

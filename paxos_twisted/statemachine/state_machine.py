@@ -64,6 +64,9 @@ class StateMachine(ABC):
     version: ClassVar[int] = 1
     """The version of the behavior. See `optional.Upgradable`."""
 
+    harmless_edits: ClassVar[Mapping[str, str]] = {}
+    """See `Application.harmless_edits`."""
+
     format: int = LATEST_FORMAT
     """The cluster format version. See `paxos_twisted.common.format_version`.
 

@@ -62,8 +62,8 @@ def test_who_can_vote(reports: tuple[Health | None, ...], expected: set[int]) ->
         pytest.param((FULL, FAST._replace(quorum_ms=NO_QUORUM_MS), FULL), set(), id="no successor has a quorum"),
         pytest.param((FAST, FAST, FAST._replace(quorum_ms=NO_QUORUM_MS)), {3}, id="peer without a quorum"),
         pytest.param((FAST, FAST, HUNG, SILENT, SILENT), {1, 3, 4, 5}, id="local quorum needs a hung disk"),
-        pytest.param((FULL, Health(), Health()), {1}, id="0.5.0 peers can succeed"),
-        pytest.param((FULL, Health(), Health(is_eligible=False)), set(), id="0.5.0 peer without a quorum"),
+        pytest.param((FULL, Health(), Health()), {1}, id="peers that have not reported can succeed"),
+        pytest.param((FULL, Health(), Health(is_eligible=False)), set(), id="no report and no quorum"),
     ],
 )
 def test_who_should_be_replaced(reports: tuple[Health | None, ...], expected: set[int]) -> None:

@@ -1,6 +1,7 @@
 """Upgrade and roll back local nodes of the previous release, while the clients of both releases write.
 
-If both releases have the same format, finalizing changes nothing. Some tests therefore start from format 8 as well.
+If both releases have the same format, finalizing changes nothing. Some tests therefore replace all nodes of a
+cluster in format 8 at once, and finalize that.
 """
 
 import json
@@ -131,13 +132,8 @@ class MixedCluster:
                 assert self.find_leader() == leader
 
 
-@pytest.mark.parametrize(
-    ("origin", "case"), [*(("old_release", case) for case in CLUSTERS), ("format_8_release", "custom")]
-)
-def test_rolling_upgrade_under_load(
-    request: pytest.FixtureRequest, new_release: Release, tmp_path: Path, origin: str, case: str
-) -> None:
-    old_release = request.getfixturevalue(origin)
+@pytest.mark.parametrize("case", CLUSTERS)
+def test_rolling_upgrade_under_load(old_release: Release, new_release: Release, tmp_path: Path, case: str) -> None:
     with create_cluster(old_release, tmp_path, CLUSTERS[case]) as cluster:
         finalize = ("paxosctl", "--config", cluster.config_path, "upgrade", "finalize")
         start_nodes(cluster, old_release)
@@ -185,11 +181,9 @@ def put_through_etcd_port(cluster: LocalCluster, node: NodeId) -> None:
         assert connection.getresponse().status == 200
 
 
-@pytest.mark.parametrize("origin", ["old_release", "format_8_release"])
 def test_locks_and_watches_of_both_releases_outlast_every_step(
-    request: pytest.FixtureRequest, new_release: Release, tmp_path: Path, origin: str
+    old_release: Release, new_release: Release, tmp_path: Path
 ) -> None:
-    old_release = request.getfixturevalue(origin)
     with create_cluster(old_release, tmp_path, CLUSTERS["multipaxos"]) as cluster, ExitStack() as stack:
         start_nodes(cluster, old_release)
         holders = []
@@ -240,16 +234,36 @@ def test_each_release_installs_the_snapshots_of_the_other(
             assert re.search(r'messages_received_total.*type="SnapshotData".* [1-9]', cluster.apis[receiver].metrics())
 
 
-def upgrade_nodes(cluster: LocalCluster, old_release: Release, new_release: Release, *command: object) -> None:
-    """Replace one old node at a time, and check that the replicas agree after each runs this `paxosclient` command."""
-    application, *arguments = command
-    releases = dict.fromkeys(cluster.members, old_release)
-    for node in cluster.members:
-        cluster.stop(node)
-        start_nodes(cluster, new_release, node)
-        releases[node] = new_release
-        old_release.run("paxosclient", application, "--config", cluster.config_path, *arguments)
-        new_release.verify(cluster.config_path, releases, old_release.format)
+@pytest.mark.parametrize("case", ["multipaxos", "epaxos", "primary-backup", "custom"])
+def test_cluster_in_format_8_opens_and_is_finalized(
+    format_8_release: Release, new_release: Release, tmp_path: Path, case: str
+) -> None:
+    with create_cluster(format_8_release, tmp_path, CLUSTERS[case]) as cluster:
+        start_nodes(cluster, format_8_release)
+        releases = dict.fromkeys(cluster.members, new_release)
+        with CountingLoad(cluster.config_path, [format_8_release], WRITE_INTERVAL_S) as load:
+            load.check()
+            with load.paused():
+                cluster.kill_all()
+                start_nodes(cluster, new_release)
+                new_release.verify(cluster.config_path, releases, format_8_release.format)
+            load.check()
+            check_output("paxosctl", "--config", cluster.config_path, "upgrade", "finalize")
+            load.check()
+            with load.paused():
+                cluster.kill_all()
+                start_nodes(cluster, new_release)
+                new_release.verify(cluster.config_path, releases, new_release.format)
+            load.check()
+        assert cluster.take_failures() == []
+
+
+def run_and_stop(cluster: LocalCluster, release: Release, application: Path, *arguments: object) -> str:
+    """Start the nodes, run a `paxosclient` command, kill the nodes, and return the output."""
+    start_nodes(cluster, release)
+    output = release.run("paxosclient", application, "--config", cluster.config_path, *arguments)
+    cluster.kill_all()
+    return output
 
 
 def test_table_that_format_8_overlooks_is_replicated_only_by_a_new_version(
@@ -259,8 +273,8 @@ def test_table_that_format_8_overlooks_is_replicated_only_by_a_new_version(
     with create_cluster(format_8_release, tmp_path / "cluster", {"application": str(application)}) as cluster:
         client = "paxosclient", application, "--config", cluster.config_path
         finalize = "paxosctl", "--config", cluster.config_path, "upgrade", "finalize"
-        start_nodes(cluster, format_8_release)
-        upgrade_nodes(cluster, format_8_release, new_release, application, "pay", "ann")
+        run_and_stop(cluster, format_8_release, application, "pay", "ann")
+        start_nodes(cluster, new_release)
         assert "define a new version" in run(*finalize).stderr
 
         cluster.kill_all()
@@ -272,7 +286,7 @@ def test_table_that_format_8_overlooks_is_replicated_only_by_a_new_version(
         # The nodes restart from a snapshot of the old format, which lacks the table, and repeat the finalization.
         cluster.kill_all()
         start_nodes(cluster, new_release)
-        assert new_release.run(*client, "pay", "ann").split() == [str(3 * 2 + 10)]
+        assert new_release.run(*client, "pay", "ann").split() == [str(2 + 10)]
         new_release.verify(cluster.config_path, dict.fromkeys(cluster.members, new_release), new_release.format)
 
 
@@ -281,22 +295,34 @@ def test_helper_with_the_name_of_the_upgrade_hook_behaves_alike_in_both_releases
 ) -> None:
     application = Path(__file__).parents[1] / "hook_name_application.py"
     with create_cluster(format_8_release, tmp_path, {"application": str(application)}) as cluster:
-        start_nodes(cluster, format_8_release)
-        upgrade_nodes(cluster, format_8_release, new_release, application, "upgrade")
+        run_and_stop(cluster, format_8_release, application, "upgrade")
+        start_nodes(cluster, new_release)
         check_output("paxosctl", "--config", cluster.config_path, "upgrade", "finalize")
         cluster.kill_all()
         start_nodes(cluster, new_release)
-        assert new_release.run("paxosclient", application, "--config", cluster.config_path, "upgrade").split() == ["4"]
+        assert new_release.run("paxosclient", application, "--config", cluster.config_path, "upgrade").split() == ["2"]
 
 
-def test_direct_subclass_of_the_state_machine_behaves_alike_in_both_releases(
+def test_direct_subclass_of_the_state_machine_runs_after_the_edit_that_the_node_asks_for(
     format_8_release: Release, new_release: Release, tmp_path: Path
 ) -> None:
-    application = Path(__file__).parents[1] / "direct_subclass_application.py"
-    with create_cluster(format_8_release, tmp_path, {"application": str(application)}) as cluster:
-        start_nodes(cluster, format_8_release)
-        upgrade_nodes(cluster, format_8_release, new_release, application, "visit", "ann")
+    source = (Path(__file__).parents[1] / "direct_subclass_application.py").read_text()
+    application = tmp_path / "visits.py"
+    application.write_text(source.replace("uses_time = True", "time_ms = 0"))  # This process must accept it too.
+    with create_cluster(format_8_release, tmp_path / "cluster", {"application": str(application)}) as cluster:
+        application.write_text(source)
+        node = "paxosnode", "--config", cluster.config_path, "--node-id", 1
+        run_and_stop(cluster, format_8_release, application, "visit", "ann")
+        assert "must inherit from Timestamped" in run(*node).stderr
+
+        source = source.replace("state_machine import StateMachine", "optional import Timestamped")
+        source = source.replace("(StateMachine)", "(Timestamped)")
+        application.write_text(source)
+        (declaration,) = set(re.findall("`(harmless_edits.*?)`", run(*node).stderr))
+        application.write_text(f"{source}\n    {declaration}\n")
+        start_nodes(cluster, new_release)
         check_output("paxosctl", "--config", cluster.config_path, "upgrade", "finalize")
+        new_release.verify(cluster.config_path, dict.fromkeys(cluster.members, new_release), new_release.format)
 
 
 def take_snapshot(cluster: LocalCluster, node: NodeId) -> None:

@@ -106,7 +106,7 @@ class ClusterClock:
         Args:
             node: The peer.
             wall_time_ms: The peer's `local_time_ms`.
-            agreed_time_ms: The peer's agreed time, or 0 if it has none or runs 0.5.0.
+            agreed_time_ms: The peer's agreed time, or 0 if it has none.
             agreed_age_ms: The peer's `agreed_age_ms`.
         """
         self._notice_suspend()

@@ -106,7 +106,7 @@ class StateAccess:
         """The current status. It is derived on each access, so that no component has to announce a change."""
         is_participating = self._join_guard.is_participating
         applied = self._state.applied
-        if self._state.is_discarded:  # It has no status of its own, because release 0.5.0 could not decode one.
+        if self._state.is_discarded:  # It has no status of its own, because release 0.6.0 could not decode one.
             return StateStatus.UNVERIFIED
         if not is_participating and self._join_guard.metadata.is_diverged:
             return StateStatus.DIVERGED

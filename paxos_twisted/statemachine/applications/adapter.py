@@ -45,12 +45,12 @@ from paxos_twisted.statemachine.applications.context import Context, Request, Ti
 from paxos_twisted.statemachine.applications.contract import Contract
 from paxos_twisted.statemachine.applications.fingerprint import is_custom
 from paxos_twisted.statemachine.applications.guard import MethodGuard
-from paxos_twisted.statemachine.applications.implied_interfaces import add_implied_interfaces
 from paxos_twisted.statemachine.applications.indirect_tables import IndirectTables
 from paxos_twisted.statemachine.applications.methods import (
     Declined,
     Interface,
     Signature,
+    check_first_upgrade_hook,
     find_previous_version,
     get_interface,
     list_upgrade_hooks,
@@ -186,9 +186,9 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         for name in self._indexes:
             check_derived_attribute(name, getattr(application, name))
         attributes = {name: value for name, value in vars(application).items() if name not in self._indexes}
-        checked = check_attributes(application, attributes)
+        helpers = check_attributes(application, attributes)
         if self._guard is not None:
-            self._guard.helpers = checked.helpers
+            self._guard.helpers = helpers
         containers = order_containers(attributes, created)
         for container in created:
             for table in list_tables(container):
@@ -206,7 +206,7 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         self._byte_counters = self._count_bytes()
         direct = {id(table) for value in attributes.values() for table in list_tables(value)}
         indirect = [table for table in tables.values() if id(table) not in direct]
-        self.indirect_tables = IndirectTables(indirect, checked, request.scope, request.timers)
+        self.indirect_tables = IndirectTables(indirect, attributes, request.scope, request.timers)
 
     def _count_bytes(self) -> list[ByteCounter]:
         """Start measuring the tables, unless the application has its own measure."""
@@ -235,7 +235,7 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         self._request.scope.rules = rules = get_rules(format_version)
         self.indirect_tables.follow_rules()
         if self._initial_writes and not rules.runs_upgrade_hooks:
-            # A replay from the first slot would otherwise start with rows that version 0.5.0 never had.
+            # A replay from the first slot would otherwise start with rows that the old format never had.
             self._undo_initial_writes()
             self.rebuild_indexes()
 
@@ -320,7 +320,7 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
                     timer.check()
         except QueryTimeoutError as error:
             self.on_failure(ApplicationFailed.from_exception("read", error, name))
-            # An ordinary rejection is final for every client. Those of version 0.5.0 would retry after a new code.
+            # An ordinary rejection is final for every client. One that does not know a new code would retry.
             raise Rejected("too-slow", str(error)) from None
 
     def _call_guarded(
@@ -643,13 +643,12 @@ def get_state_machine_class(cls: type[Application] | type[StateMachine]) -> type
     Raises:
         TypeError: A method cannot be replicated.
     """
-    if issubclass(cls, Derived):  # It has the module of its application, so it would pass for a user's class.
-        return cls
     if issubclass(cls, StateMachine):
-        add_implied_interfaces(cls)
         return cls
     interface = get_interface(cls)
     previous = find_previous_version(cls)
+    if previous is None:
+        check_first_upgrade_hook(cls)
     handlers = [
         _Handler(
             signature,

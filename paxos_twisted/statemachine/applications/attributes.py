@@ -8,7 +8,7 @@ from enum import Enum
 from functools import cached_property
 from operator import is_
 from types import MappingProxyType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from paxos_twisted.statemachine.applications.application import Application, MetricsProvider
 from paxos_twisted.statemachine.tables.index import Index
@@ -33,7 +33,7 @@ def list_tables(value: Any) -> list[Table[Any, Any]]:
 def order_containers(attributes: Mapping[str, Any], created: list[Container]) -> list[Container]:
     """Return an application's tables and topics, in the order in which snapshots number their tables.
 
-    Those in attributes come first, in the order of their assignment, as in the snapshots of version 0.5.0.
+    Those in attributes come first, in the order of their assignment, as in the snapshots of format 8.
 
     Args:
         attributes: The application's attributes.
@@ -76,17 +76,7 @@ class Helper:
         return True
 
 
-class CheckedAttributes(NamedTuple):
-    """The result of `check_attributes`. All but the first field serve `indirect_tables`."""
-
-    helpers: list[Helper]
-    formerly_refused: list[str]
-    """The attributes that hold helpers, and for which version 0.5.0 would have refused the class."""
-    formerly_overlooked_problem: str
-    """The description of a mutable attribute that version 0.5.0 accepted, or "". Only format 8 tolerates it."""
-
-
-def check_attributes(application: Application, attributes: Mapping[str, Any]) -> CheckedAttributes:
+def check_attributes(application: Application, attributes: Mapping[str, Any]) -> list[Helper]:
     """Check that an application can keep state only in its tables and topics, and find the helpers that hold some.
 
     Raises:
@@ -98,17 +88,11 @@ def check_attributes(application: Application, attributes: Mapping[str, Any]) ->
         is_exempt = name.startswith("__") or name == "harmless_edits" or value is MetricsProvider.counts
         if not is_exempt and is_stateful(value):
             raise TypeError(f"class attribute {name} is mutable; keep state in a Table, and constants in the module")
-    others = {name: value for name, value in attributes.items() if not list_tables(value)}
-    refused = {name: value for name, value in others.items() if is_stateful(value, is_thorough=False)}
-    try:
-        return CheckedAttributes(_find_helpers(application, others), list(refused), "")
-    except TypeError as error:
-        # A cluster may already run with the problem, unless it is in one of these attributes, which raises it again.
-        return CheckedAttributes(_find_helpers(application, refused), list(refused), str(error))
+    return _find_helpers(application, attributes)
 
 
 def _find_helpers(application: Application, attributes: Mapping[str, Any]) -> list[Helper]:
-    """Return the helpers in some attributes, or raise `TypeError` for a mutable object that holds no table."""
+    """Return the helpers in the attributes, or raise `TypeError` for a mutable object that holds no table."""
     helpers: list[Helper] = []
     visited = {id(application)}
     pending = list(attributes.items())
@@ -131,18 +115,12 @@ def check_derived_attribute(name: str, value: Any) -> None:
         raise TypeError(f"reading the defaultdict {name} would change it on one replica; use dict.setdefault")
 
 
-def is_stateful(value: Any, *, is_thorough: bool = True) -> bool:
-    """Return whether a value can change, or can hold a table.
-
-    Args:
-        value: The value.
-        is_thorough: Whether to look into `__slots__` and read-only mappings, which version 0.5.0 did not. See
-            `indirect_tables`.
-    """
+def is_stateful(value: Any) -> bool:
+    """Return whether a value can change, or can hold a table."""
     if isinstance(value, Enum | Index) or type(value).__name__.endswith("Logger"):
         return False
     if isinstance(value, _READ_ONLY_MAPPINGS):  # Whether these have a hash depends on the version of Python.
-        return is_thorough and any(map(is_stateful, value.values()))
+        return any(map(is_stateful, value.values()))
     if (
         type(value).__hash__ is None
         or isinstance(value, Iterator | cached_property | Topic)
@@ -150,13 +128,12 @@ def is_stateful(value: Any, *, is_thorough: bool = True) -> bool:
     ):
         return True
     if isinstance(value, tuple):
-        return any(is_stateful(part, is_thorough=is_thorough) for part in value)
+        return any(map(is_stateful, value))
     parts = getattr(value, "__dict__", None)
     if parts is None or callable(value) or hasattr(value, "__get__") or inspect.ismodule(value):
-        contents = _get_contents(value) if is_thorough else parts or {}
-        return any(map(list_tables, contents.values()))
+        return any(map(list_tables, _get_contents(value).values()))
     is_frozen = any("__setattr__" in vars(base) for base in type(value).__mro__[:-1])
-    return not is_frozen or any(is_stateful(part, is_thorough=is_thorough) for part in parts.values())
+    return not is_frozen or any(map(is_stateful, parts.values()))
 
 
 def _holds_table(value: Any, visited: set[int]) -> bool:

@@ -84,7 +84,7 @@ class MethodGuard:
         running_scope.reset(token)
         decimal.setcontext(decimal_context)
         sys.setrecursionlimit(recursion_limit)
-        # Nodes of version 0.5.0 keep such a change. If format 8 undid it here, their results would differ from ours.
+        # Format 8 keeps such a change. Undoing it here would change the results of logged commands.
         if not (self.helpers and self._scope.rules.isolates_methods):
             return ""
         changed = [helper.path for helper in self.helpers if helper.restore()]

@@ -34,7 +34,7 @@ from paxos_twisted.statemachine.tables.table_schema import (
 )
 
 _RESERVED_NAMES: Final = frozenset((*dir(Application), *Application.__annotations__)) - {"on_upgrade"}
-"""The names that a method cannot have. Under version 0.5.0, which had no such hook, one could be named `on_upgrade`."""
+"""The names that a method cannot have. Stored logs may have calls of a command that is named `on_upgrade`."""
 
 _KEYWORD_KINDS: Final = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
 
@@ -218,10 +218,20 @@ def list_upgrade_hooks(cls: type[Application], previous_version: int) -> list[Ca
     base = find_previous_version(cls)
     hooks = [] if base is None else list_upgrade_hooks(base, previous_version)
     is_own = cls.on_upgrade is not (base or Application).on_upgrade
-    # Version 0.5.0 had no such hook, so a class from that time may use the name for a method or a helper.
-    is_helper = base is None and len(inspect.signature(cls.on_upgrade).parameters) > 1
-    is_hook = is_own and not is_helper and "on_upgrade" not in _find_methods(cls)
+    is_hook = is_own and "on_upgrade" not in _find_methods(cls)
     return [*hooks, cls.on_upgrade] if is_hook else hooks
+
+
+def check_first_upgrade_hook(cls: type[Application]) -> None:
+    """Raise `TypeError` if the `on_upgrade` of a first version has parameters, which shows that it is not a hook.
+
+    If they had defaults, it would run nevertheless, and a replay would start with rows that the cluster never had.
+    """
+    if any(len(inspect.signature(hook).parameters) > 1 for hook in list_upgrade_hooks(cls, 0)):
+        raise TypeError(
+            f"{locate(cls.on_upgrade)} has parameters, but on_upgrade is a hook that takes none; rename the method, "
+            "which is a harmless edit. See docs/application-upgrades.md"
+        )
 
 
 def read_annotations(function: Callable[..., Any]) -> tuple[list[tuple[Any, ...]], Any]:

@@ -6,7 +6,7 @@ they were kept, which would not be possible with a condition inside `apply`. See
 """
 
 import inspect
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from functools import cache
 from itertools import pairwise
 from typing import Any, Final, get_args
@@ -16,6 +16,7 @@ from paxos_twisted.protocol.command import ApplicationVersion
 from paxos_twisted.statemachine.applications.adapter import ApplicationAdapter
 from paxos_twisted.statemachine.applications.application import Application
 from paxos_twisted.statemachine.applications.fingerprint import is_custom, read_code
+from paxos_twisted.statemachine.applications.interface_check import check_interfaces
 from paxos_twisted.statemachine.applications.methods import list_upgrade_hooks
 from paxos_twisted.statemachine.optional import Derived, Hosted, Upgradable
 from paxos_twisted.statemachine.rules import STRICT_FORMAT, get_rules
@@ -57,14 +58,10 @@ class InstalledVersions:
             for number, actual in self._fingerprints.items()
             for fingerprint in (
                 actual,
-                *(recorded for recorded, edited in self._get_harmless_edits(number).items() if edited == actual),
+                *(recorded for recorded, edited in self._classes[number].harmless_edits.items() if edited == actual),
             )
         ]
         """All versions that this code can run, including those from before a harmless edit. They have no schema."""
-
-    def _get_harmless_edits(self, number: int) -> Mapping[str, str]:
-        cls = self._classes[number]
-        return cls.harmless_edits if issubclass(cls, Upgradable) else {}
 
     def _get_schema(self, number: int) -> str:
         return self._empty[number].contract.digest if number in self._empty else ""
@@ -107,10 +104,11 @@ class InstalledVersions:
             )
         is_from_old_format = number in self._empty and not version.schema  # Later formats record the schema.
         is_edited = version.fingerprint != self._fingerprints.get(number)
-        if is_from_old_format and is_edited and (harm := self._empty[number].indirect_tables.describe_harmful_edit()):
+        harm = is_from_old_format and is_edited and self._empty[number].indirect_tables.describe_misplaced_table()
+        if harm:
             return (
-                f"{problem}, but class {self._classes[number].__name__} {harm}. Revert it, and make the change in a "
-                f"subclass with `version = {number + 1}`. {_GUIDE}. {_FRESH_HINT}"
+                f"{problem}, but class {self._classes[number].__name__} now {harm}. That is not a harmless edit. "
+                f"Revert it, and make the change in a subclass with `version = {number + 1}`. {_GUIDE}. {_FRESH_HINT}"
             )
         if ApplicationVersion(number, version.fingerprint) in self.supported:
             return ""
@@ -147,7 +145,7 @@ class InstalledVersions:
         """Return why a cluster must not run a version in a format, or "" if it may.
 
         These mistakes cannot be refused when the class is loaded, because a cluster may have been running with them
-        since version 0.5.0. It can continue, but its upgrade cannot be finalized until they are corrected.
+        in format 8. It can continue, but its upgrade cannot be finalized until they are corrected.
 
         Args:
             active: The version that the cluster runs now. For a new cluster, this is `target`.
@@ -155,6 +153,8 @@ class InstalledVersions:
             format_version: The format in which to run it.
             previous_format: The format in which the cluster runs now, if that is another one.
         """
+        if format_version < STRICT_FORMAT and target != active:
+            return f"another version needs format {STRICT_FORMAT}; upgrade all nodes, and finalize that upgrade"
         if target not in self._empty:
             return ""
         application = self._empty[target]
@@ -167,13 +167,10 @@ class InstalledVersions:
                 f"{name}.rebuild_indexes creates the table {tables[0]}, to which commands cannot write; "
                 "use Table.add_index or a dictionary"
             )
-        runs_hooks = get_rules(format_version).runs_upgrade_hooks
-        if not runs_hooks and list_upgrade_hooks(application.definition, active):
-            return f"{name}.on_upgrade needs format {STRICT_FORMAT}; upgrade all nodes first"
-        if runs_hooks and (failure := application.initial_hook_failure):
+        if get_rules(format_version).runs_upgrade_hooks and (failure := application.initial_hook_failure):
             return (
                 f"an on_upgrade of {name} or of an earlier version fails on the empty tables of a new cluster. If it "
-                f"is a helper from version 0.5.0, rename it as a harmless edit. {_GUIDE}\n{failure.text}"
+                f"is not meant as a hook, rename it as a harmless edit. {_GUIDE}\n{failure.text}"
             )
         active_tables = self._empty[active].indirect_tables if active in self._empty else None
         formats = previous_format or format_version, format_version
@@ -239,9 +236,14 @@ def check_version_history(newest_class: type[StateMachine]) -> None:
     """Check that each version can take over the rows, cached results and retried requests of its predecessor.
 
     Raises:
+        TypeError: A version lacks an optional interface that it uses.
         ValueError: A version number is invalid, or a version removes or changes something that must be kept.
     """
-    for old_class, new_class in pairwise(_find_classes(newest_class).values()):
+    classes = _find_classes(newest_class).values()
+    for cls in classes:
+        if not issubclass(cls, Derived):
+            check_interfaces(cls)
+    for old_class, new_class in pairwise(classes):
         if not issubclass(new_class, Upgradable):
             raise ValueError(f"{new_class.__name__} has a version, so it must inherit from Upgradable")
         old = old_class()

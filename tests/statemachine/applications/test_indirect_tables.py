@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from typing import Any
 
+import pytest
+
 from paxos_twisted.api import Application, Table, command
 from paxos_twisted.apps.chat.state_machine import Chat
 from paxos_twisted.apps.registry import load_class
@@ -31,14 +33,6 @@ class RatesWithoutTable(Rates):
 
     def __init__(self) -> None:
         self.paid = Table("paid", str, int)
-
-
-class RatesV3(RatesV2):
-    version = 3
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.shards = [Table("shard", str, int)]
 
 
 class RatesInList(Rates):
@@ -148,10 +142,10 @@ def test_finalizing_needs_a_new_version_that_adopts_or_drops_the_table() -> None
     assert describe_obstacle(RatesV2, (1, 1), (STRICT_FORMAT, STRICT_FORMAT)) == ""
 
 
-def test_new_version_cannot_add_a_table_that_the_old_format_would_not_replicate() -> None:
-    assert "'shard' needs format" in describe_obstacle(RatesV3, (1, 3), (OLD_FORMAT, OLD_FORMAT))
-    assert describe_obstacle(RatesV3, (1, 2), (OLD_FORMAT, OLD_FORMAT)) == ""
-    assert describe_obstacle(LongChat, (1, 2), (OLD_FORMAT, OLD_FORMAT)) == ""
+@pytest.mark.parametrize("cls", [RatesV2, LongChat])
+def test_old_format_switches_to_no_other_version(cls: type[Application]) -> None:
+    assert "finalize that upgrade" in describe_obstacle(cls, (1, 2), (OLD_FORMAT, OLD_FORMAT))
+    assert describe_obstacle(cls, (1, 2), (OLD_FORMAT, STRICT_FORMAT)) == ""
 
 
 def test_new_version_cannot_drop_the_table_once_it_is_replicated() -> None:
@@ -159,22 +153,17 @@ def test_new_version_cannot_drop_the_table_once_it_is_replicated() -> None:
     assert "must keep the name and types of the table 'rates'" in problem
 
 
-def test_old_format_runs_no_class_that_the_previous_release_would_refuse() -> None:
-    assert "attribute tables needs format" in describe_obstacle(RatesInList, (1, 2), (OLD_FORMAT, OLD_FORMAT))
+def test_old_format_runs_no_class_with_a_table_in_an_ordinary_helper() -> None:
+    assert "keeps a table in tables" in describe_obstacle(RatesInList, (2, 2), (OLD_FORMAT, OLD_FORMAT))
 
 
-def test_old_format_lets_a_command_change_a_helper_that_the_previous_release_overlooked() -> None:
-    replica = Replica(Priced)
+def test_old_format_lets_a_command_change_a_helper() -> None:
+    replica = Replica(Counted)
     replica.state.application.format = OLD_FORMAT
     assert replica.call(Counted.put, "ann") == 1
 
 
-def test_only_the_new_format_refuses_a_mutable_part_of_such_a_helper() -> None:
-    assert describe_obstacle(Priced, (1, 1), (OLD_FORMAT, OLD_FORMAT)) == ""
-    assert "prices.extra is mutable" in describe_obstacle(Priced, (1, 1), (OLD_FORMAT, STRICT_FORMAT))
-    assert "prices.extra is mutable" in describe_obstacle(Priced, (1, 1), (STRICT_FORMAT, STRICT_FORMAT))
-
-
-def test_only_the_new_format_needs_unique_names() -> None:
-    assert describe_obstacle(Repeated, (1, 1), (OLD_FORMAT, OLD_FORMAT)) == ""
-    assert "must be unique" in describe_obstacle(Repeated, (1, 1), (STRICT_FORMAT, STRICT_FORMAT))
+@pytest.mark.parametrize(("cls", "problem"), [(Priced, "prices.extra is mutable"), (Repeated, "must be unique")])
+def test_class_that_only_the_old_format_could_run_is_refused(cls: type[Application], problem: str) -> None:
+    with pytest.raises(TypeError, match=problem):
+        load_class(cls)

@@ -11,10 +11,8 @@ import pytest
 from paxos_twisted.api import Application, Table, command
 from paxos_twisted.statemachine.applications.fingerprint import read_code
 from paxos_twisted.statemachine.enums import HiddenMembers, allow_hiding
-from paxos_twisted.statemachine.rules import STRICT_FORMAT
 from tests.statemachine.applications.test_application import Replica
-from tests.statemachine.applications.test_indirect_tables import describe_obstacle
-from tests.statemachine.helpers import FAILED, OLD_FORMAT
+from tests.statemachine.helpers import FAILED
 
 READ_ONLY_MAPPINGS = [MappingProxyType, frozendict]
 for_each_mapping = pytest.mark.parametrize("freeze", READ_ONLY_MAPPINGS)
@@ -64,9 +62,8 @@ class Roots(Application):
 def test_read_only_mapping_may_hold_constants_but_no_state(freeze: Any) -> None:
     assert Replica(make_application(lambda: freeze({"rate": 1}))).app.contents["rate"] == 1
     cls = make_application(lambda: freeze({"seen": []}))
-    assert "attribute contents is mutable" in describe_obstacle(cls, (1, 1), (STRICT_FORMAT, STRICT_FORMAT))
-    # Version 0.5.0 accepted this on Python 3.12 and later.
-    assert describe_obstacle(cls, (1, 1), (OLD_FORMAT, OLD_FORMAT)) == ""
+    with pytest.raises(TypeError, match="attribute contents is mutable"):
+        Replica(cls)
 
 
 @for_each_mapping

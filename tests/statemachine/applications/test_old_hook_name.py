@@ -88,3 +88,25 @@ def test_new_format_refuses_a_hook_that_fails_on_empty_tables(
     obstacle = describe_obstacle(cls, (1, cls.version), (previous_format, STRICT_FORMAT))
     assert "rename it" in obstacle
     assert cause in obstacle
+
+
+def test_first_version_with_a_helper_that_has_parameters_is_refused() -> None:
+    class Discounts(Plans):
+        def on_upgrade(self, percent: int = 10) -> None:
+            self.upgrades[0] = percent
+
+    with pytest.raises(TypeError, match="rename the method, which is a harmless edit"):
+        Replica(Discounts)
+
+
+def test_command_with_the_name_keeps_running_because_logs_contain_it() -> None:
+    class Orders(Application):
+        def __init__(self) -> None:
+            self.upgrades = Table("upgrades", int, int)
+
+        @command
+        def on_upgrade(self, plan: int = 0) -> int:  # type: ignore[override]
+            self.upgrades[plan] = 1
+            return len(self.upgrades)
+
+    assert Replica(Orders).call(Orders.on_upgrade, 1) == 1

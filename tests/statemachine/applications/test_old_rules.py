@@ -25,13 +25,6 @@ class Old(Application):
     def __init__(self) -> None:
         self.rows = Table("rows", int, int)
 
-    def on_upgrade(self, user: int) -> None:  # type: ignore[override]
-        self.rows[user] = 1
-
-    @command
-    def upgrade_user(self) -> None:
-        self.on_upgrade(1)
-
     @command
     def reverse(self) -> None:
         list(reversed(self.rows))
@@ -48,7 +41,6 @@ class Old(Application):
 @pytest.mark.parametrize(
     ("method", "old_result", "new_result"),
     [
-        (Old.upgrade_user, None, None),
         (Old.reverse, FAILED, None),
         (Old.move, FAILED, None),
         (Old.sort_locally, None, FAILED),
