@@ -318,8 +318,10 @@ def test_direct_subclass_of_the_state_machine_runs_after_the_edit_that_the_node_
         source = source.replace("state_machine import StateMachine", "optional import Timestamped")
         source = source.replace("(StateMachine)", "(Timestamped)")
         application.write_text(source)
-        (declaration,) = set(re.findall("`(harmless_edits.*?)`", run(*node).stderr))
-        application.write_text(f"{source}\n    {declaration}\n")
+        refusal = run(*node)
+        declaration = re.search("`(harmless_edits.*?)`", refusal.stdout + refusal.stderr)
+        assert declaration, refusal
+        application.write_text(f"{source}\n    {declaration[1]}\n")
         start_nodes(cluster, new_release)
         check_output("paxosctl", "--config", cluster.config_path, "upgrade", "finalize")
         new_release.verify(cluster.config_path, dict.fromkeys(cluster.members, new_release), new_release.format)
