@@ -38,8 +38,9 @@ SHARED_PREFIXES = ("cluster_", "backup_", "prometheus_", "node_exporter_", "graf
 NODE_COUNTS = (1, 3, 5, 7, 9)
 PLACEHOLDER = "CHANGE_ME"
 FREE_MB_MIN = 100
-RELEASE_MB = 300
-"""The space for the first release and its interpreter, while both are being unpacked."""
+RELEASE_MB = 140
+INTERPRETER_MB = 160
+"""The space for an interpreter and its archive, which is deleted once it is unpacked."""
 MACHINES = ("x86_64", "aarch64")
 GLIBC_MIN = (2, 17)
 NETWORK_FILE_SYSTEMS = re.compile(r"nfs4?|cifs|smb3|afs|ceph|lustre|gpfs|beegfs|9p|fuse\.(sshfs|glusterfs|ceph-fuse)")
@@ -622,13 +623,29 @@ def space_problems(facts: Facts, host_count: int, archives_mb: int = 0) -> list[
     On a network file system, each of the `host_count` hosts is assumed to install its release in the same place.
     """
     copies = host_count if NETWORK_FILE_SYSTEMS.fullmatch(facts["programs"]["file_system"]) else 1
-    needed_mb = archives_mb + (0 if facts["programs"]["complete"] else copies * RELEASE_MB)
+    needed_mb = archives_mb + (0 if facts["programs"]["complete"] else copies * (RELEASE_MB + INTERPRETER_MB))
     if (free_mb := facts["programs"]["free_mb"]) >= needed_mb:
         return []
     return [
         f"has {free_mb} MB left for {facts['layout']['install_dir']}, but the programs need {needed_mb}; "
         + space_advice(facts)
     ]
+
+
+def installation_problems(facts: Facts, release: str, interpreter: str) -> list[str]:
+    """Check that there is room for a release and for its interpreter's directory, unless the host has them.
+
+    All hosts install at once. If that filled the disks of the nodes' logs, the whole cluster would stop.
+    """
+    programs = facts["programs"]
+    needed_mb = 0 if release in programs["complete"] else RELEASE_MB
+    needed_mb += 0 if interpreter in programs["archives"] else INTERPRETER_MB
+    if needed_mb and facts["data"]["has_log"] and facts["data"]["mount"] == programs["mount"]:
+        needed_mb += FREE_MB_MIN
+    if programs["free_mb"] >= needed_mb:
+        return []
+    directory = facts["layout"]["install_dir"]
+    return [f"has {programs['free_mb']} MB left for {directory}, but needs {needed_mb}; {space_advice(facts)}"]
 
 
 def space_advice(facts: Facts) -> str:
@@ -1031,6 +1048,7 @@ class FilterModule:
             "inventory_problems": inventory_problems,
             "variable_names": variable_names,
             "inventory_warnings": inventory_warnings,
+            "installation_problems": installation_problems,
             "machine_problems": machine_problems,
             "full_disk_hosts": full_disk_hosts,
             "storage_warnings": storage_warnings,

@@ -220,6 +220,7 @@ class Programs(TypedDict):
     interpreter_of: dict[str, str]  # The name of that directory, by release.
     is_executable: bool
     free_mb: int
+    mount: str
     file_system: str
 
 
@@ -645,6 +646,7 @@ def inspect_programs(directory: str) -> Programs:
     paths = [path for path in glob.glob(f"{directory}/{'[0-9a-f]' * 12}/") if not os.path.islink(path[:-1])]
     releases = [os.path.basename(path[:-1]) for path in sorted(paths, key=os.path.getmtime)]
     current, ancestor = f"{directory}/current", find_existing_ancestor(directory)
+    mount, file_system = find_mount(ancestor, read("/proc/self/mounts"))
     return {
         "releases": releases,
         "complete": [release for release in releases if os.path.exists(f"{directory}/{release}/.complete")],
@@ -655,7 +657,8 @@ def inspect_programs(directory: str) -> Programs:
         "interpreter_of": {release: find_interpreter(f"{directory}/{release}") for release in releases},
         "is_executable": not os.statvfs(ancestor).f_flag & os.ST_NOEXEC,
         "free_mb": shutil.disk_usage(ancestor).free >> 20,
-        "file_system": find_mount(ancestor, read("/proc/self/mounts"))[1],
+        "mount": mount,
+        "file_system": file_system,
     }
 
 

@@ -373,6 +373,25 @@ def test_shared_home_needs_room_for_every_host() -> None:
     assert "has 400 MB left for /opt/paxos, but the programs need 900" in problem
 
 
+@pytest.mark.parametrize(
+    ("complete", "archives", "mount", "needed_mb"),
+    [
+        (["old"], [], "/", 400),
+        (["old"], [], "/opt", 300),
+        (["old"], ["python"], "/", 240),
+        (["new"], ["python"], "/", 0),
+    ],
+)
+def test_upgrade_leaves_room_for_the_log(complete, archives, mount, needed_mb) -> None:
+    def find_problems(free_mb):
+        programs = PROGRAMS | {"complete": complete, "archives": archives, "mount": mount, "free_mb": free_mb}
+        facts = make_facts(programs=programs, data=DATA | {"mount": "/", "has_log": True})
+        return paxos.installation_problems(facts["facts"], "new", "python")
+
+    assert find_problems(needed_mb) == []
+    assert f"but needs {needed_mb};" in find_problems(needed_mb - 1)[0]
+
+
 def test_interrupted_initialization_does_not_block_a_deployment() -> None:
     nodes = dict.fromkeys(GROUPS["paxosnodes"], FACTS | {"data": DATA | {"entries": ["lock", "node.db.new-wal"]}})
     assert paxos.start_problems(nodes, [], {"node1": 1, "node2": 2, "node3": 3}) == []

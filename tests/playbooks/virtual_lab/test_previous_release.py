@@ -1,6 +1,7 @@
 """Upgrade a cluster that the playbooks of the previous release deployed, while the clients of both releases write."""
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -13,19 +14,25 @@ CONFIG = SECRETS / "client/cluster.yml"
 NODES = (1, 2, 3)
 
 CUSTOM_SOURCE = ANSIBLE.parent / "tests/format_sensitive_application.py"
+NO_LOAD = ("-e", "cluster_test_load_enabled=false")
+"""The benchmark of 0.6.0 would change the counter that the test checks."""
+
 APPLICATIONS = {
     "bank": (),
     "custom": ("-e", f"cluster_application=sensitive cluster_application_source={CUSTOM_SOURCE}"),
 }
 
 
+def old_playbook(release: Release, name: str, *args: str) -> tuple[str, ...]:
+    program = "env", f"--chdir={release.root}/ansible", str(release.python.with_name("ansible-playbook"))
+    return (*program, "-i", "inventories/virtual", f"{name}.yml", "-e", f"cluster_cert_dir={SECRETS}", *args)
+
+
 @pytest.fixture(scope="module", params=APPLICATIONS)
 def application(request: pytest.FixtureRequest, run: Run, old_release: Release) -> Iterator[tuple[str, ...]]:
     """Deploy with the old checkout, and yield the application's options. upgrade.yml leaves monitoring alone."""
     application = APPLICATIONS[request.param]
-    program = "env", f"--chdir={old_release.root}/ansible", str(old_release.python.with_name("ansible-playbook"))
-    options = "-e", f"cluster_cert_dir={SECRETS}", "--skip-tags=monitoring"
-    run(*program, "-i", "inventories/virtual", "deploy.yml", *options, *application)
+    run(*old_playbook(old_release, "deploy", "--skip-tags=monitoring", *application))
     yield application
     assert "could be read" not in run(*playbook("destroy", "-e", "confirm=virtual", *application))
 
@@ -37,26 +44,36 @@ def find_interpreters(run: Run) -> set[str]:
 
 
 def test_upgrade_and_rollback_under_load(
-    run: Run, application: tuple[str, ...], old_release: Release, new_release: Release
+    run: Run, application: tuple[str, ...], old_release: Release, new_release: Release, tmp_path: Path
 ) -> None:
     """The playbook itself fails if a request of its own load fails, or if the leader changes more than once."""
+    config = tmp_path / "cluster.yml"  # The clients load a custom application from its file.
+    config.write_text(CONFIG.read_text().replace("application: sensitive", f"application: {CUSTOM_SOURCE}"))
+    (tmp_path / "certs").symlink_to(CONFIG.with_name("certs"))
+    rollback = "-e", f"cluster_source={old_release.root}"
+    # Only the old playbooks return to the hosts' own Python, which an application may need.
+    rollback_step = (
+        (old_playbook(old_release, "upgrade", *rollback, *NO_LOAD), old_release, old_release.format, "Python 3.11")
+        if application
+        else (playbook("upgrade", *rollback), old_release, old_release.format, "Python 3.15")
+    )
     steps = [
-        ((), new_release, old_release.format),
-        (("-e", f"cluster_source={old_release.root}"), old_release, old_release.format),
-        (("-e", "upgrade_finalize=yes"), new_release, new_release.format),
+        (playbook("upgrade"), new_release, old_release.format, "Python 3.15"),
+        rollback_step,
+        (playbook("upgrade", "-e", "upgrade_finalize=yes"), new_release, new_release.format, "Python 3.15"),
     ]
     assert find_interpreters(run) == {"Python 3.11"}
-    with CountingLoad(CONFIG, [old_release, new_release], interval_s=0.2) as load:
+    with CountingLoad(config, [old_release, new_release], interval_s=0.2) as load:
         with load.paused():
-            old_release.verify(CONFIG, dict.fromkeys(NODES, old_release), old_release.format)
-        for options, release, format_version in steps:
-            output = run(*playbook("upgrade", *options, *application))
+            old_release.verify(config, dict.fromkeys(NODES, old_release), old_release.format)
+        for command, release, format_version, interpreter in steps:
+            output = run(*command, *application)
             if not application:  # The playbook puts no load on a custom application that has data.
                 # The benchmark of 0.6.0 changes real accounts, so the playbook does not run it after the rollback.
                 assert ("none failed" if release is new_release else "Availability was not checked") in output
             with load.paused():
-                release.verify(CONFIG, dict.fromkeys(NODES, release), format_version)
-            assert find_interpreters(run) == {"Python 3.15"}
+                release.verify(config, dict.fromkeys(NODES, release), format_version)
+            assert find_interpreters(run) == {interpreter}
     assert len(run("./paxoslab", "ssh", "node1", "ls /opt/paxos-twisted-virtual/paxos-programs").split()) == 1
 
 

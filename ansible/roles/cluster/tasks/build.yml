@@ -107,3 +107,10 @@
          if cluster_application_build else [] }}
     cluster_wheels: "{{ [cluster_built.stdout] + cluster_application_wheels + cluster_extra_wheel_paths }}"
     cluster_checksums: "{{ cluster_wheels | map('file_digest') | sort }}"
+
+- name: Check that there is room for the release
+  ansible.builtin.fail:
+    msg: "{{ inventory_hostname }} {{ cluster_problems | first }}. No changes were made."
+  vars:
+    cluster_problems: "{{ cluster_machine.facts | installation_problems(cluster_release.release, cluster_python.directory) }}"
+  when: cluster_problems | length > 0

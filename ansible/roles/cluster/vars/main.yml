@@ -38,7 +38,8 @@ cluster_go_architecture: "{{ {'x86_64': 'amd64', 'aarch64': 'arm64'}.get(cluster
 cluster_archive_dir: "{{ cluster_archive | archive_dir(cluster_layout) }}"
 cluster_archive_file: "{{ [playbook_dir, cluster_build_dir | expanduser, 'archives', cluster_archive_dir | basename ~ '.tar'] | path_join }}"
 cluster_python_version: "3.15"
-cluster_python_lock: "{{ cluster_repository }}/requirements/python.json"
+# A rollback also returns to the interpreter of its source, if that has one.
+cluster_python_lock: "{{ [cluster_lock_dir, cluster_repository ~ '/requirements'] | product(['python.json']) | map('path_join') | select('file') | first }}"
 cluster_source_dir: "{{ [playbook_dir, cluster_source | expanduser] | path_join }}"
 cluster_application_path: "{{ [playbook_dir, cluster_application_source | expanduser] | path_join }}"
 # The paths from which the release is built, by variable.
