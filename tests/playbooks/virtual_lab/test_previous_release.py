@@ -15,11 +15,11 @@ NODES = (1, 2, 3)
 
 CUSTOM_SOURCE = ANSIBLE.parent / "tests/format_sensitive_application.py"
 NO_LOAD = ("-e", "cluster_test_load_enabled=false")
-"""The benchmark of 0.6.0 would change the counter that the test checks."""
+"""The playbooks' own load would change the counter that the test checks."""
 
 APPLICATIONS = {
     "bank": (),
-    "custom": ("-e", f"cluster_application=sensitive cluster_application_source={CUSTOM_SOURCE}"),
+    "custom": ("-e", f"cluster_application=sensitive cluster_application_source={CUSTOM_SOURCE}", *NO_LOAD),
 }
 
 
@@ -53,7 +53,7 @@ def test_upgrade_and_rollback_under_load(
     rollback = "-e", f"cluster_source={old_release.root}"
     # Only the old playbooks return to the hosts' own Python, which an application may need.
     rollback_step = (
-        (old_playbook(old_release, "upgrade", *rollback, *NO_LOAD), old_release, old_release.format, "Python 3.11")
+        (old_playbook(old_release, "upgrade", *rollback), old_release, old_release.format, "Python 3.11")
         if application
         else (playbook("upgrade", *rollback), old_release, old_release.format, "Python 3.15")
     )
@@ -68,7 +68,7 @@ def test_upgrade_and_rollback_under_load(
             old_release.verify(config, dict.fromkeys(NODES, old_release), old_release.format)
         for command, release, format_version, interpreter in steps:
             output = run(*command, *application)
-            if not application:  # The playbook puts no load on a custom application that has data.
+            if not application:
                 # The benchmark of 0.6.0 changes real accounts, so the playbook does not run it after the rollback.
                 assert ("none failed" if release is new_release else "Availability was not checked") in output
             with load.paused():
