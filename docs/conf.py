@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
-from types import LazyImportType
+from types import FunctionType, LazyImportType
 from typing import Any, cast
 
 from docutils import nodes
@@ -125,14 +125,23 @@ def resolve_short_name(app: Sphinx, env: Any, node: Any, content: Any) -> Any:
     return None
 
 
+def list_type_parameters(value: Any) -> list[Any]:
+    """Return the type parameters of a function, or of a class and its methods."""
+    owners = [value, *vars(value).values()] if isinstance(value, type) else [value]
+    lists = (getattr(owner, "__type_params__", ()) for owner in owners if isinstance(owner, type | FunctionType))
+    return [parameter for parameters in lists if isinstance(parameters, tuple) for parameter in parameters]
+
+
 @cache
 def list_definitions() -> dict[str, list[Any]]:
-    """Return the global names of the built-ins and the project's modules, each with all of its values."""
+    """Return the global names and type parameters of the built-ins and the project, each with all of its values."""
     definitions: dict[str, list[Any]] = {}
     for module in [builtins, *(module for name, module in sys.modules.items() if name.startswith("paxos_twisted"))]:
         for name, value in vars(module).items():
             if not isinstance(value, LazyImportType):  # It stands for a name that has not been imported yet.
                 definitions.setdefault(name, []).append(value)
+                for parameter in list_type_parameters(value):
+                    definitions.setdefault(parameter.__name__, []).append(parameter)
     return definitions
 
 

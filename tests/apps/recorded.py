@@ -84,7 +84,14 @@ def load_custom(path: Path) -> Any:
 
 def identify(path: Path) -> dict[str, str]:
     """Return what a cluster stores to recognize a custom application."""
-    version = get_installed_versions(load_custom(path)).newest
+    other = sys.modules.pop(path.stem, None)  # Other tests load copies of the examples under the same names.
+    try:
+        with patch.object(sys, "path", [*sys.path]):
+            version = get_installed_versions(load_custom(path)).newest
+    finally:
+        sys.modules.pop(path.stem, None)
+        if other is not None:
+            sys.modules[path.stem] = other
     return {"fingerprint": version.fingerprint, "schema": version.schema}
 
 

@@ -24,7 +24,7 @@ def test_address_and_names_round_trip() -> None:
         ("127.0.0.1:3", "127.0.0.1:2", "already used"),
         ("127.0.0.1:3", "0.0.0.0:3", "wildcard"),
         ("lb.example", "a/b", "neither a host name nor"),
-        ("lb.example", "7", "not a string"),
+        ("lb.example", "7", "expected a string"),
     ],
 )
 def test_invalid_value_is_rejected(old: str, new: str, message: str) -> None:
