@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 from types import FunctionType, LazyImportType
-from typing import Any, cast
+from typing import Any, cast, get_overloads
 
 from docutils import nodes
 from sphinx.application import Sphinx
@@ -128,6 +128,7 @@ def resolve_short_name(app: Sphinx, env: Any, node: Any, content: Any) -> Any:
 def list_type_parameters(value: Any) -> list[Any]:
     """Return the type parameters of a function, or of a class and its methods."""
     owners = [value, *vars(value).values()] if isinstance(value, type) else [value]
+    owners += [overload for owner in owners if isinstance(owner, FunctionType) for overload in get_overloads(owner)]
     lists = (getattr(owner, "__type_params__", ()) for owner in owners if isinstance(owner, type | FunctionType))
     return [parameter for parameters in lists if isinstance(parameters, tuple) for parameter in parameters]
 
