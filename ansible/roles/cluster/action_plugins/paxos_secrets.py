@@ -51,7 +51,13 @@ from controller.services import BUILT_IN_USERS, parse_services
 from paxos_twisted.common.principal import NODE, USER
 from paxos_twisted.security.ca import MissingAuthorityError, issue_certificates, write_atomically
 from paxos_twisted.security.cutoffs import CUTOFF_FILE, is_revoked
-from paxos_twisted.security.identity import REVOCATION_FILE, IdentityError, load_credentials, read_issue_times
+from paxos_twisted.security.identity import (
+    ISSUE_LOG_FILE,
+    REVOCATION_FILE,
+    IdentityError,
+    load_credentials,
+    read_issue_times,
+)
 
 OPTIONS = {
     "directory": {"type": "path", "required": True},
@@ -146,6 +152,8 @@ class ActionModule(ActionBase):  # type: ignore[misc]  # Ansible is untyped.
         # Only a service's own team may know the password of its key. That must not block the other certificates.
         locked_services = [name for name in service_names if f"{name}.key" in store.locked]
         open_services = [name for name in service_names if name not in locked_services]
+        others = {Path(name).stem for name in existing if name.endswith(".crt") and not name.startswith(f"{NODE}-")}
+        others -= {*BUILT_IN_USERS, *service_names}
         needed_keys = set()
         try:
             fill_copy(copy, store, [*options["users"], *open_services])
@@ -153,13 +161,14 @@ class ActionModule(ActionBase):  # type: ignore[misc]  # Ansible is untyped.
             needed_keys = {check_identity(copy, kind, name).with_suffix(".key") for kind, name in identities}
             for name in open_services if options["cluster"] else ():
                 check_identity(copy, USER, name)
+            # The list is only advice, so it does not make the password of the issue log necessary.
+            unlisted = [] if ISSUE_LOG_FILE in store.locked else [n for n in others if read_issue_times(copy, n)]
             is_changed = self._save(store, copy, options)
         except (IdentityError, OSError) as error:
             raise AnsibleActionFail(describe_problem(error, store, copy)) from None
         finally:
             for key in set(copy.glob("*.key")) - needed_keys:
                 key.unlink()
-        others = {Path(name).stem for name in existing if name.endswith(".crt") and not name.startswith(f"{NODE}-")}
         return {
             "changed": is_changed,
             "path": str(copy),
@@ -168,9 +177,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]  # Ansible is untyped.
             "issued": issued,
             "services": services,
             "locked_services": locked_services,
-            "unlisted": sorted(
-                name for name in others - {*BUILT_IN_USERS, *service_names} if read_issue_times(copy, name)
-            ),
+            "unlisted": sorted(unlisted),
         }
 
     def _issue(self, copy: Path, options: dict[str, Any], services: list[str]) -> list[str]:
