@@ -57,14 +57,14 @@ def test_closed_or_full_stream(line: str, code: int, err: str, tmp_path: Path) -
 
 
 def test_closed_stdin_is_not_a_value(tmp_path: Path) -> None:
-    code, _, err = run_in_bash(tmp_path, f"kvclient put x {UNREACHABLE_CLUSTER} <&-")
+    code, _, err = run_in_bash(tmp_path, f"kvclient {UNREACHABLE_CLUSTER} put x <&-")
     assert code == 2
     assert err.endswith("Missing argument 'VALUE'; pass it on the command line or on stdin.\n")
 
 
 def test_empty_stdin_is_not_a_value(tmp_path: Path) -> None:
     """An unset variable in a script must not store an empty value."""
-    code, _, err = run_in_bash(tmp_path, f"kvclient put x $UNSET {UNREACHABLE_CLUSTER}")
+    code, _, err = run_in_bash(tmp_path, f"kvclient {UNREACHABLE_CLUSTER} put x $UNSET")
     assert code == 2
     assert err.endswith("Missing argument 'VALUE', and stdin is empty; pass '' for an empty value.\n")
 
