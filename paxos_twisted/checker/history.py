@@ -231,7 +231,8 @@ class _HistoryReader[Op, Result]:
         self._has_times: bool | None = None
 
     def read_file(self, path: Path | str) -> None:
-        history, name = self.history, str(path)
+        history = self.history
+        name = str(path)
         history.sources.append(name)
         event_count = first_count = last_count = expected_count = 0  # The file may be a concatenation of several.
         is_torn = False
@@ -271,7 +272,8 @@ class _HistoryReader[Op, Result]:
                     yield number, line
 
     def _add_event(self, event: EventLine, line: int) -> None:
-        history, process = self.history, event.process
+        history = self.history
+        process = event.process
         source = len(history.sources) - 1
         time = self._get_time(event)
         client = process if event.client is None else event.client
