@@ -59,7 +59,7 @@ def parse_address(value: object) -> Address:
         raise ValueError(f"{quote_value(value)} has no port; expected host:port")
     if not host:
         raise ValueError(f"{quote_value(value)} has no host; expected host:port")
-    if not _is_host(host) and not _is_ip(host, 6):
+    if not is_host(host):
         raise ValueError(f"{quote_value(value)}: {quote_value(host)} is neither a host name nor an IP address")
     if not re.fullmatch("[0-9]{1,9}", port):
         raise ValueError(f"{quote_value(value)}: {quote_value(port)} is not a port number")
@@ -86,7 +86,10 @@ def parse_tunnel(forwards: object) -> dict[Address, Address]:
     return tunnel
 
 
-def _is_host(host: str) -> bool:
+def is_host(host: str) -> bool:
+    """Return whether `host` is a host name or an IP address, without brackets or a port."""
+    if ":" in host:
+        return _is_ip(host, 6)
     if re.fullmatch(r"[0-9.]+", host):  # Only an IPv4 address may consist of digits and dots.
         return _is_ip(host, 4)
     return len(host) <= 253 and all(_DNS_LABEL.fullmatch(label) for label in host.split("."))
