@@ -1,9 +1,10 @@
-"""Run the documentation examples that need hosts, in a fresh checkout."""
+"""Run the documentation examples that need hosts, with the package installed from a fresh checkout."""
 
 import json
 import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -26,24 +27,23 @@ def test_deployment_examples_run_successfully(run: Run, tmp_path: Path) -> None:
         shutil.copy2(ROOT / name, checkout / name, follow_symlinks=False)
 
     inventory = json.loads(run("inventories/virtual/hosts.py"))
-    hosts = yaml.safe_load((ROOT / "ansible/inventories/lab/hosts.yml").read_text())
-    hosts["all"]["vars"] = inventory["all"]["vars"]
-    for group in ("paxosnodes", "monitoring"):
-        for name, host in hosts["all"]["children"][group]["hosts"].items():
-            host["ansible_host"] = inventory["_meta"]["hostvars"][name]["ansible_host"]
-            host["grafana_install_method"] = "none"  # The lab can reach only the Debian mirror.
-    (tmp_path / "hosts.yml").write_text(yaml.safe_dump(hosts))
+    variables = inventory["all"]["vars"] | {"grafana_install_method": "none"}  # The lab reaches only the Debian mirror.
+    user = variables.pop("ansible_user")
+    (tmp_path / "settings.yml").write_text(yaml.safe_dump(variables))
+    (tmp_path / "editor").write_text(f'cat {tmp_path}/settings.yml >> "$1"\n')
 
     blocks = [block for page in PAGES for block in parse_blocks(page)]
     script = "".join(block.text for block in blocks if "test-lab-examples" in block.not_run_comment)
     assert "failover_test.yml" in script
-    script = script.replace("/tmp/", f"{tmp_path}/")
+    script = script.replace("/tmp/", f"{tmp_path}/").replace("--user student", f"--user {user}")
+    for number, name in enumerate(("node1", "node2", "node3", "monitor"), 1):
+        script = script.replace(f"host{number}", inventory["_meta"]["hostvars"][name]["ansible_host"])
     base_env = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "VIRTUAL_ENV"))}
     with (tmp_path / "output.log").open("w") as log:
         result = subprocess.run(
             ["bash", "-c", SCRIPT_PREAMBLE + script],
             cwd=checkout,
-            env=base_env | {"PATH": "/usr/bin:/bin", "EDITOR": f"cp {tmp_path}/hosts.yml"},
+            env=base_env | {"PATH": f"/usr/bin:/bin:{sys.base_prefix}/bin", "EDITOR": f"sh {tmp_path}/editor"},
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=subprocess.STDOUT,
@@ -52,3 +52,4 @@ def test_deployment_examples_run_successfully(run: Run, tmp_path: Path) -> None:
         )
     output = (tmp_path / "output.log").read_text()
     assert result.returncode == 0, output[-6000:]
+    assert (tmp_path / "my-cluster/secrets/lab/ca.key").exists()

@@ -211,7 +211,7 @@ def test_reinstalled_hosts_start_empty_only_after_destroy(run: Run, deployment: 
         run("./paxoslab", "ssh", node, f"sudo systemctl disable --now paxosnode@lab && sudo rm -r {files}")
     refusal = " ".join(deployment.shell("ansible-playbook deploy.yml", code=2).split())
     assert "deployed-lab.json records that the cluster was deployed" in refusal
-    assert "ansible/destroy.yml -e confirm=lab" in refusal
+    assert re.search(r"(ansible/destroy\.yml|paxos\.twisted\.destroy) -e confirm=lab", refusal)
     deployment.follow("Start again without the data")
     assert deployment.read_balance() == 0
     assert list_backups(run, "monitor")

@@ -38,7 +38,7 @@ class Operator:
 
     @property
     def secrets(self) -> Path:
-        return self.home / "deployment/secrets"
+        return self.home / "deployment/secrets/virtual"
 
     def shell(self, script: str, code: int = 0) -> str:
         """Run commands in the project's checkout."""
@@ -122,7 +122,7 @@ def write_inventory(directory: Path, ssh_config: Path, forwarded_port: int) -> N
         "ansible_ssh_common_args": f"-F {ssh_config}",
         "cluster_name": "virtual",
         "cluster_base_port": "standard",
-        "cluster_cert_dir": "{{ inventory_dir }}/../secrets",
+        "cluster_deployment_dir": "..",
         "cluster_build_dir": str(ANSIBLE / ".build"),
         "grafana_install_method": "none",
         "backup_hour": 3,
@@ -133,7 +133,7 @@ def write_inventory(directory: Path, ssh_config: Path, forwarded_port: int) -> N
     (directory / "inventory/group_vars").mkdir(parents=True)
     (directory / "inventory/hosts.yml").write_text(json.dumps(groups))
     (directory / "inventory/group_vars/all.yml").write_text(json.dumps(variables))
-    (directory / ".gitignore").write_text("secrets/client/\n")
+    (directory / ".gitignore").write_text("/secrets/*/client/\n/backups/\n/reports/\n")
 
 
 @pytest.fixture(scope="module")
@@ -157,7 +157,7 @@ def bob(run: Run, ann: Operator) -> Operator:
     """Return the second operator, who joins after Ann has deployed the cluster and encrypted its keys."""
     ann.play("deploy.yml")
     (encrypt,) = re.findall(r"(?m)^ansible-vault encrypt .*", (ANSIBLE.parent / "docs/ansible.md").read_text())
-    ann.shell(encrypt)
+    ann.shell(f"cd ../deployment\n{encrypt}")
     ann.push()
     bob = Operator(run, ann.home.parent / "bob")
     run("git", "clone", str(ann.home / "project"), str(bob.home / "project"))
@@ -206,7 +206,7 @@ def test_second_operator_changes_no_host_and_can_use_the_clients(ann: Operator, 
     printed = re.search(r"(?s)Vault:[^\n]*\n(.*?)From here:(.*?paxosctl status)", output)
     assert printed is not None
     assert "leader" in bob.shell(printed[1] + printed[2])
-    assert bob.git("deployment", "status", "--porcelain") == "?? secrets/.encrypted/\n"
+    assert bob.git("deployment", "status", "--porcelain") == "?? secrets/virtual/.encrypted/\n"
     bob.push()
     ann.pull()
 
@@ -228,7 +228,7 @@ def test_old_certificates_are_refused_after_a_renewal(run: Run, ann: Operator, b
     bob.push()
     for command in "deploy.yml", "deploy.yml --limit monitor", "ansible/renew.yml", "failover_test.yml":
         ann.assert_is_refused(command, "operator.crt was issued on", "add -e confirm_older=certificates")
-    assert "ahead of this controller" not in ann.play("ansible/backup.yml -e backup_fetch_dir=../backups")
+    assert "ahead of this controller" not in ann.play("ansible/backup.yml")
     ann.pull()
     assert "violation" not in ann.play("failover_test.yml -e crash_test_scenarios=leader-killed")
     assert ann.git("deployment", "status", "--porcelain") == ""
