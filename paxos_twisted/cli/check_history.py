@@ -152,7 +152,7 @@ def check_history_command(
 ) -> None:
     """Check that a history is linearizable.
 
-    FILES are client histories recorded with --history, all on the same host. See docs/linearizability.md.
+    FILES are client histories recorded with --history, all on the same host. See `paxosctl guide linearizability`.
 
     \b
     Exit codes: 0 ok, 2 invalid arguments or file, 3 violation, 4 unknown or not checked.

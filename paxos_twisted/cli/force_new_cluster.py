@@ -120,7 +120,7 @@ def force_new_cluster(options: GlobalOptions, node: str, yes: bool) -> None:
     except StorageCorruptError as error:  # Its own advice is to run this command.
         fail(
             f"node {node_id}: {str(error).removesuffix(REPLACEMENT_ADVICE)}Use an intact node or a backup. If there is "
-            "neither, see docs/operations.md#replace-a-failed-disk"
+            "neither, see `paxosctl guide operations replace-a-failed-disk`"
         )
     except StoreError as error:
         fail(f"node {node_id}: {error}")

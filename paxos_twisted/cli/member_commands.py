@@ -174,7 +174,7 @@ def check(
     try:
         app = find_application(application)
     except (ImportError, ValueError) as error:
-        fail(f"{error}. Adapt {application} to this release (CHANGELOG.md), or install its dependencies")
+        fail(f"{error}. Adapt {application} to this release (`paxosctl guide changelog`), or install its dependencies")
     if app is None:
         fail(f"this installation has no module or entry point named {application}")
     if app.name != application and "." not in application:

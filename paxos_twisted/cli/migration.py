@@ -76,7 +76,7 @@ def _convert_custom(file: Path, application: StateMachine, old_tables: dict[int,
     """Load the old tables into those of the ported class. A backup has their positions, but not their names."""
     advice = (
         "The ported class must create its tables in the old order, with the old types. Otherwise, restore the output "
-        "of the old version's `paxosctl export`; see docs/operations.md#migrate-from-040"
+        "of the old version's `paxosctl export`; see `paxosctl guide operations migrate-from-040`"
     )
     tables = [table for table in application.tables() if not table.name.startswith("paxos.")]
     for table_id, rows in sorted(old_tables.items()):

@@ -39,6 +39,6 @@ def describe_incompatibility(format_version: int) -> str:
     if format_version < OLDEST_FORMAT:
         return (
             f"has format {format_version}, which version {__version__} no longer supports. Migrate with a backup: take "
-            "it with the old version, and restore it with this one. See docs/operations.md#migrate-from-040"
+            "it with the old version, and restore it with this one. See `paxosctl guide operations migrate-from-040`"
         )
     return ""

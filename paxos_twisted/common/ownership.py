@@ -128,7 +128,7 @@ def main(accounts: str, *paths: str) -> None:
         for path in paths:
             check_protected(path, accounts.split(","), claim=True)
     except OSError as error:
-        sys.exit(f'Refusing to start: {error}. See "Shared hosts" in docs/security.md.')
+        sys.exit(f"Refusing to start: {error}. See `paxosctl guide security shared-hosts`.")
 
 
 if __name__ == "__main__":

@@ -104,7 +104,7 @@ def make_config(
     elif keys.get("application") == "chat" and keys.get("profile") == "lab":
         assignment_lines = [f"alpha: {Settings().alpha}  # Unlike the bank's, the chat's leader proposes in parallel."]
     lines = [
-        f"# {summary}. docs/configuration.md explains every key.",
+        f"# {summary}. `paxosctl guide configuration` explains every key.",
         f"cluster: {_quote(cluster)}",
         f"engine: {choose_engine(keys)}",
         f"application: {_quote(APPLICATIONS[keys.get('application', 'bank')].spec)}",

@@ -49,10 +49,10 @@ def parse_source(text: str, name: str) -> ConfigSource:
     except YamlError as error:
         raise FileError(name, error.line, error.text) from error
     if content is None:
-        raise FileError(name, None, "the file is empty; docs/configuration.md shows an example")
+        raise FileError(name, None, "the file is empty; `paxosctl guide configuration` shows an example")
     if not isinstance(content, dict) or content.keys().isdisjoint(REQUIRED_KEYS):
         # The file could be a private key, so do not quote its contents.
-        raise FileError(name, None, "not a cluster configuration; docs/configuration.md shows an example")
+        raise FileError(name, None, "not a cluster configuration; `paxosctl guide configuration` shows an example")
     return ConfigSource(name, text, content, lines)
 
 

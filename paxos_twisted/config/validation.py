@@ -133,12 +133,13 @@ def _check_primary_backup(file: ClusterFile, report: ValidationReport) -> None:
         report.warn(
             ("primary_backup", "mode"),
             "the primary is chosen without a quorum, so a network partition causes split brain and loses "
-            "acknowledged commands (docs/engines.md)",
+            "acknowledged commands (see `paxosctl guide engines`)",
         )
     elif len(file.nodes) == 2:
         report.warn(
             ("nodes",),
-            "a quorum of 2 nodes requires both, so the cluster is unavailable if either fails (docs/engines.md)",
+            "a quorum of 2 nodes requires both, so the cluster is unavailable if either fails "
+            "(see `paxosctl guide engines`)",
         )
 
 

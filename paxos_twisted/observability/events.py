@@ -156,7 +156,7 @@ class EventReporter:
                 metrics.state_hash_mismatches += 1
                 log.critical(
                     "state hash mismatch with node {peer} at or before slot {slot} (tables: {tables}); the application "
-                    "is nondeterministic or a replica is corrupt (see PaxosStateDiverged in docs/runbooks.md)",
+                    "is nondeterministic or a replica is corrupt (see `paxosctl guide runbooks PaxosStateDiverged`)",
                     tables=", ".join(event.tables),
                     slot=event.slot,
                     peer=event.node,

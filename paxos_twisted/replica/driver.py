@@ -541,7 +541,8 @@ class Driver:
             if self.divergence.is_outvoted:  # This node would otherwise serve its wrong state, and copy it to peers.
                 self._progress.send_report(self.writes.durable_record_no)  # Only the peers remain to raise the alert.
                 self.join_guard.leave(
-                    f"{DIVERGED_REASON} at slot {slot} (see PaxosStateDiverged in docs/runbooks.md)", is_diverged=True
+                    f"{DIVERGED_REASON} at slot {slot} (see `paxosctl guide runbooks PaxosStateDiverged`)",
+                    is_diverged=True,
                 )
         self.join_guard.on_progress(report.sender, report.last_record_no)
         self._progress.on_progress(report)

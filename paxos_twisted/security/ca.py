@@ -154,7 +154,7 @@ def _check_unused(directory: Path, cert_file: Path) -> None:
     if names := sorted({file.name for pattern in patterns for file in directory.glob(pattern)}):
         raise IdentityError(
             f"{cert_file} does not exist, but the directory has {names[0]}; restore the CA's files. If they are lost, "
-            "see docs/security.md#create-a-new-ca"
+            "see `paxosctl guide security create-a-new-ca`"
         )
 
 
@@ -263,7 +263,7 @@ def _check_authority(cert_file: Path, authority: _Authority, hosts: list[str]) -
         except IdentityError as error:
             cause = getattr(error.__cause__, "verify_message", None) or error.__cause__ or error
             raise IdentityError(
-                f"{cert_file} cannot issue usable certificates ({cause}); see docs/security.md#use-your-own-ca"
+                f"{cert_file} cannot issue usable certificates ({cause}); see `paxosctl guide security use-your-own-ca`"
             ) from error
 
 

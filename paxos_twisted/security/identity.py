@@ -155,7 +155,7 @@ class Credentials:
         ca_expires_s = max(anchor.expires_s for anchor in self.anchors)
         for file, expires_s, hint in (
             (self.file, self.expires_s, RENEW_HINT),
-            (ca_file, ca_expires_s, "replace the CA (docs/security.md#replace-the-ca)"),
+            (ca_file, ca_expires_s, "replace the CA (see `paxosctl guide security replace-the-ca`)"),
         ):
             if (remaining_s := expires_s - time.time()) <= EXPIRY_WARNING_S:
                 verb = "expires" if remaining_s > 0 else "expired"
@@ -579,7 +579,7 @@ def _find_default_credentials(directory: Path) -> Path:
         raise IdentityError(
             f"{directory} contains no certificate with a readable key, but the cluster requires TLS. Copy "
             "ca.crt, NAME.crt and NAME.key from the host that has the CA key "
-            "(docs/security.md#certificates)"
+            "(see `paxosctl guide security certificates`)"
         )
     return (users or nodes)[0]
 
@@ -611,7 +611,8 @@ def load_credentials(file: Path) -> Credentials:
         contents[path] = read_pem(path)
         if contents[path].startswith(b"$ANSIBLE_VAULT;"):
             raise IdentityError(
-                f"{path} is encrypted with Ansible Vault; use a decrypted copy (docs/ansible.md#share-a-deployment)"
+                f"{path} is encrypted with Ansible Vault; use a decrypted copy "
+                "(see `paxosctl guide ansible share-a-deployment`)"
             )
         if path is key and mode & 0o027:
             raise IdentityError(f"{key} is accessible to other users (mode {mode:04o}); run: chmod 600 {key}")

@@ -15,8 +15,8 @@ VERSION: Final = f"paxosnode, version {__version__}"
 LONG_DESCRIPTION: Final = (
     "Run one node of a cluster. Generate a configuration with `paxosctl config generate --out cluster.yml`, then "
     "start each new node with --node-id and --init. Options for twistd (-n, --pidfile, --logfile) go before "
-    "`paxosnode`, and each daemon needs its own PID file and log file. See docs/operations.md for a three-node "
-    "example."
+    "`paxosnode`, and each daemon needs its own PID file and log file. For a three-node example, see "
+    "`paxosctl guide operations run-with-twistd`."
 )
 
 PARAMETERS: Final[list[list[Any]]] = [

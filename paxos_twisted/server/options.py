@@ -277,7 +277,7 @@ class Options(usage.Options):
                     f"{self.config.path}: node {node_id} has no data in {data_dir}. If it is new, add --init.",
                     "If another host has replaced this one, switch this one off.",
                     "If the node has lost its data, add it back to the cluster with paxosctl member apply "
-                    "(docs/operations.md#change-the-membership).",
+                    "(see `paxosctl guide operations change-the-membership`).",
                 ]
             )
 

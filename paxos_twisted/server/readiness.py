@@ -25,7 +25,7 @@ def describe_lost_files(problem: str) -> str:
     """Return the explanation for operators of a node whose database has this problem."""
     return (
         f"{problem}, so this node has left the cluster. Its memory may be the last copy of the data: run `paxosctl "
-        "backup FILE` before you stop it, and see PaxosDataFilesLost in docs/runbooks.md"
+        "backup FILE` before you stop it, and see `paxosctl guide runbooks PaxosDataFilesLost`"
     )
 
 

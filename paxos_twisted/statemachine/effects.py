@@ -31,7 +31,7 @@ class ReplayMismatchError(Exception):
         super().__init__(
             f"replaying slots {first_slot} to {last_slot} produced other results or rows "
             "than their first execution. The application's behavior has changed, or it is nondeterministic. Install "
-            "the previous code again. See docs/application-upgrades.md"
+            "the previous code again. See `paxosctl guide application-upgrades`"
         )
 
 

@@ -9,7 +9,8 @@ REPLACEMENT_ADVICE = (
     "If the other nodes still accept writes, move the whole directory away, start the node with --init, and readmit it "
     "with `paxosctl member apply`. Otherwise, keep the directory, because --init may create an empty cluster. If "
     "starting all other nodes does not help or is impossible, restore a backup or run "
-    "`paxosctl force-new-cluster NODE`, preferably on an intact node; see docs/operations.md#replace-a-failed-disk"
+    "`paxosctl force-new-cluster NODE`, preferably on an intact node; "
+    "see `paxosctl guide operations replace-a-failed-disk`"
 )
 
 FINDINGS_SHOWN = 3

@@ -49,8 +49,8 @@ def working_dir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pat
 # Each case is (ID, configuration, expected error). %s stands for the file's directory.
 INVALID_CONFIGS = [
     # YAML syntax
-    ("an empty file", "", "cluster.yml: the file is empty; docs/configuration.md shows an example"),
-    ("only a comment", "# later\n", "cluster.yml: the file is empty; docs/configuration.md shows an example"),
+    ("an empty file", "", "cluster.yml: the file is empty; `paxosctl guide configuration` shows an example"),
+    ("only a comment", "# later\n", "cluster.yml: the file is empty; `paxosctl guide configuration` shows an example"),
     ("a list instead of keys", "- 1\n- 2\n", "cluster.yml: not a cluster configuration; "),
     (
         "an unclosed bracket",

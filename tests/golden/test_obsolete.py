@@ -45,7 +45,7 @@ def paxosctl(config: Path, *args: object) -> Result:
 
 def assert_explains_migration(message: str) -> None:
     assert "has format 7" in message
-    assert "docs/operations.md#migrate-from-040" in message
+    assert "`paxosctl guide operations migrate-from-040`" in message
 
 
 @pytest.fixture(params=["stopped", "killed"])

@@ -123,7 +123,7 @@ bad.yml:4: nodes: the list is empty; specify 1, 3, 5, 7 or 9 nodes (2F+1 nodes t
             "cluster.yml: node 1 has no data in %s/data/1. If it is new, add --init.\n"
             "If another host has replaced this one, switch this one off.\n"
             "If the node has lost its data, add it back to the cluster with paxosctl member apply "
-            "(docs/operations.md#change-the-membership).\n",
+            "(see `paxosctl guide operations change-the-membership`).\n",
             id="empty directory without --init",
         ),
         pytest.param(

@@ -18,8 +18,8 @@ from paxos_twisted_client.cli.main import build_cli
 def cli(application: str, args: tuple[str, ...]) -> None:
     """Run the client for a custom application.
 
-    APPLICATION is the path to a Python file or the name of an installed module; see docs/new-application.md. Run
-    `paxosclient APPLICATION --help` to list its commands. With `etcd`, they include `lock`.
+    APPLICATION is the path to a Python file or the name of an installed module; see `paxosctl guide new-application`.
+    Run `paxosclient APPLICATION --help` to list its commands. With `etcd`, they include `lock`.
     """
     app = APPLICATIONS[application]
     group = build_cli(load_app_cli(app))

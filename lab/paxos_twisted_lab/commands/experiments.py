@@ -159,7 +159,8 @@ def failover(runs: int, fault: str, clients: int, **options: Any) -> None:
     restart        SIGTERM a follower
     kill-follower  kill -9 a follower
 
-    Each outage is split into phases (see docs/fault-injection.md). The exit code is 3 if an outage exceeds its limit.
+    Each outage is split into phases (see `paxosctl guide fault-injection`). The exit code is 3 if an outage exceeds
+    its limit.
     """  # noqa: D301 - Click needs the backspace character
 
     async def script(experiment: Experiment) -> None:
@@ -176,7 +177,8 @@ def failover(runs: int, fault: str, clients: int, **options: Any) -> None:
 def epaxos_examples(**options: Any) -> None:
     """Run the three examples from the EPaxos assignment.
 
-    Replicas are numbered from 0 as in the assignment, so replica 0 is node 1. docs/teaching.md explains the output.
+    Replicas are numbered from 0 as in the assignment, so replica 0 is node 1.
+    `paxosctl guide teaching` explains the output.
     """
     options["f"] = examples.NODES // 2
     title = "EPaxos assignment examples"
@@ -203,7 +205,7 @@ def experiment(file: Path, **options: Any) -> None:
     """Run a custom experiment script.
 
     FILE must define a coroutine function with the same name as the file, such as `async def twice(experiment)` in
-    twice.py. See docs/architecture.md for an example.
+    twice.py. See `paxosctl guide architecture experiments` for an example.
     """
     run_and_exit("experiment", file.stem, _load_experiment(file), **options)
 

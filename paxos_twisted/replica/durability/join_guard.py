@@ -373,7 +373,7 @@ class JoinGuard:
             if member is None:
                 return (
                     f"It has been removed or replaced, so switch off the node at {address}. If you want it back, see "
-                    "docs/operations.md#change-the-membership"
+                    "`paxosctl guide operations change-the-membership`"
                 )
             if member.storage_id != self.storage_id and member.address != address:
                 return f"The node at {member.address} has replaced it, so switch off the node at {address}"

@@ -230,7 +230,7 @@ def check_first_upgrade_hook(cls: type[Application]) -> None:
     if any(len(inspect.signature(hook).parameters) > 1 for hook in list_upgrade_hooks(cls, 0)):
         raise TypeError(
             f"{locate(cls.on_upgrade)} has parameters, but on_upgrade is a hook that takes none; rename the method, "
-            "which is a harmless edit. See docs/application-upgrades.md"
+            "which is a harmless edit. See `paxosctl guide application-upgrades`"
         )
 
 

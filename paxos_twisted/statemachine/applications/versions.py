@@ -24,7 +24,7 @@ from paxos_twisted.statemachine.state_machine import StateMachine, get_union_mem
 from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.statemachine.tables.table_schema import check_extension
 
-_GUIDE: Final = "See docs/application-upgrades.md"
+_GUIDE: Final = "See `paxosctl guide application-upgrades`"
 _FRESH_HINT: Final = "To discard a local cluster's data while you experiment, run `paxoscluster up --fresh`"
 
 
