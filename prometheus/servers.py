@@ -166,7 +166,7 @@ def run_prometheus(
         f"--web.listen-address=127.0.0.1:{port}",
         "--log.level=warn",
     ]
-    with _run_server(command, directory / "prometheus.log", lambda: api.get("status/runtimeinfo")):
+    with run_server(command, directory / "prometheus.log", lambda: api.get("status/runtimeinfo")):
         yield api
 
 
@@ -187,12 +187,14 @@ def run_alertmanager(directory: Path) -> Iterator[AlertmanagerClient]:
         "--cluster.listen-address=",
         "--log.level=warn",
     ]
-    with _run_server(command, directory / "alertmanager.log", api.alerts):
+    with run_server(command, directory / "alertmanager.log", api.alerts):
         yield api
 
 
 @contextmanager
-def _run_server(command: list[str], log: Path, probe: Callable[[], object]) -> Iterator[None]:
+def run_server(command: list[str], log: Path, probe: Callable[[], object]) -> Iterator[None]:
+    """Run a server, and wait until `probe` reaches it."""
+
     def is_ready() -> bool:
         try:
             probe()

@@ -31,9 +31,6 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 SCRIPTS = PROJECT["scripts"]
 ETCD_PAGES: Final = ROOT / "docs" / "etcd.md", ROOT / "docs" / "coordination.md"
 
-PAGE_NEEDING_CHECKOUT: Final = ROOT / "prometheus" / "README.md"
-"""The page whose examples use files that are not in the wheel."""
-
 RUNNABLE_LANGUAGES: Final = ("console", "sh", "python")
 NOT_RUN: Final = "<!-- not run: "
 BLOCK: Final = re.compile(
@@ -167,9 +164,6 @@ def test_page_examples_run_successfully(page: Path, wheel: Path, python: Path, t
     shutil.copytree(ROOT / "requirements", directory / "requirements")
     for name in (".ready", "bin/activate"):  # Make the environment look already set up.
         (directory / ".venv" / name).touch()
-    if page == PAGE_NEEDING_CHECKOUT:
-        shutil.copytree(ROOT / "prometheus" / "rules", directory / "prometheus" / "rules")
-        shutil.copy(ROOT / "prometheus" / "prometheus.yml", directory / "prometheus")
     for name, entry_point in (SCRIPTS | {"twistd": "twisted.scripts.twistd:run"}).items():
         module, function = entry_point.split(":")
         (programs / name).write_text(f"#!{python}\nfrom {module} import {function}\n{function}()\n")

@@ -64,14 +64,14 @@ def renew_command(options: GlobalOptions, users: tuple[str, ...]) -> None:
 def _issue(options: GlobalOptions, users: tuple[str, ...], *, reissue: bool = False, new_ca: bool = False) -> None:
     config = options.config()
     ca_file = locate_credentials(config.cert_dir) / f"{CA_NAME}.crt"
-    if _is_managed_by_ansible(config) and not ca_file.with_suffix(".key").exists():
+    if is_managed_by_ansible(config) and not ca_file.with_suffix(".key").exists():
         fail(
             "this cluster was deployed with Ansible, and only the playbooks use its CA key. To get a certificate for "
             "a user or a service, add its name to cluster_services in the inventory, and run deploy.yml. To renew the "
-            "certificates, run renew.yml. See docs/security.md#certificates-for-services"
+            "certificates, run renew.yml. See `paxosctl guide security certificates-for-services`"
         )
     if new_ca and ca_file.exists():
-        fail(f"{ca_file} already exists. Omit --new-ca, or see docs/security.md#replace-the-ca")
+        fail(f"{ca_file} already exists. Omit --new-ca, or see `paxosctl guide security replace-the-ca`")
     try:
         issued = ensure_certificates(config, users, renew=reissue, may_create_ca=new_ca)
         if new_ca:
@@ -86,7 +86,8 @@ def _issue(options: GlobalOptions, users: tuple[str, ...], *, reissue: bool = Fa
     _print_certificates(options)
 
 
-def _is_managed_by_ansible(config: Config) -> bool:
+def is_managed_by_ansible(config: Config) -> bool:
+    """Return whether the playbooks wrote the configuration."""
     return ANSIBLE_MARK in config.text.partition("\n")[0]
 
 

@@ -60,7 +60,7 @@ Exit codes:
 
 READ_ONLY_COMMANDS: Final = frozenset({
     "archive", "audit", "backup", "events", "export", "export-recording", "leader", "list", "locks", "log",
-    "metrics", "prometheus-sd", "show", "status", "trace", "ui", "verify", "watch",
+    "metrics", "monitoring", "prometheus-sd", "show", "status", "trace", "ui", "verify", "watch",
 })  # fmt: skip
 """The commands of `paxosctl` and `paxoscluster` that may pick one of two clusters. All others ask which is meant."""
 

@@ -53,9 +53,9 @@ def prometheus_sd(options: GlobalOptions, file: Path) -> None:
     last_error = ""
     while True:
         previous_error, last_error = last_error, ""
-        current = _read_targets(file, config.shared.cluster)
+        current = read_targets(file, config.shared.cluster)
         try:
-            targets = _discover_targets(options, config, current)
+            targets = discover_targets(options, config, current)
         except NodeError as error:
             targets = current or configured_targets(config)
             last_error = str(error)
@@ -73,7 +73,7 @@ def prometheus_sd(options: GlobalOptions, file: Path) -> None:
         time.sleep(POLL_INTERVAL_S)
 
 
-def _read_targets(file: Path, cluster: str) -> ScrapeTargets:
+def read_targets(file: Path, cluster: str) -> ScrapeTargets:
     """Read a target file, treating a missing file as empty. Exit if it is malformed or has another cluster's nodes."""
     if not os.path.exists(file):
         return {}
@@ -90,7 +90,7 @@ def _read_targets(file: Path, cluster: str) -> ScrapeTargets:
         fail(f"{file} is not a Prometheus target file. Nothing was changed")
 
 
-def _discover_targets(options: GlobalOptions, config: Config, current: ScrapeTargets) -> ScrapeTargets:
+def discover_targets(options: GlobalOptions, config: Config, current: ScrapeTargets) -> ScrapeTargets:
     """Fetch the members' HTTP addresses from the first node that is serving.
 
     Raises:
