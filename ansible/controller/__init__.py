@@ -1,1 +1,0 @@
-"""Code that several action plugins share. It runs only on the controller."""

@@ -1,0 +1,1 @@
+../../roles/backup/files/backup_job/catalog.py

@@ -1,0 +1,1 @@
+../../../paxos_twisted/storage/identity.py

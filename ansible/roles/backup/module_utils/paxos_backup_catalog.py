@@ -1,1 +1,0 @@
-../files/backup_job/catalog.py

@@ -1,1 +1,0 @@
-../../../../paxos_twisted/storage/identity.py

@@ -1,1 +1,0 @@
-../../../../paxos_twisted/common/ownership.py
