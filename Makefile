@@ -112,7 +112,7 @@ lab-down: $(READY) ## remove the virtual lab and its data
 # Every test belongs to exactly one stage (see CONTRIBUTING.md). `make test` is the quick stage, and test-NAME is stage NAME.
 PYTEST := $(BIN)/pytest --quiet --no-loadscope-reorder
 RUN_STAGE = $(PYTEST) --stage=$(@:test-%=%) --junitxml=build/$@.xml --durations 5
-LAB_TESTS := test-lab $(addprefix test-lab-,maintenance monitoring errors applications examples shared team upgrade recipes)
+LAB_TESTS := test-lab $(addprefix test-lab-,maintenance monitoring errors applications examples shared team upgrade recipes package)
 .PHONY: test-checks test-simulation test-core test-integration test-examples test-compat test-platforms $(LAB_TESTS)
 
 test: $(DEV) ## run before every commit: lint, types, unit tests, seeds for each engine and a real failover

@@ -2,7 +2,7 @@
 # Validate the inventory and --limit without connecting to any host. Every other playbook imports this one first, because
 # Ansible itself exits with status 0 when no host matches.
 #
-#   ansible-playbook ansible/check_inventory.yml
+#   ansible-playbook paxos.twisted.check_inventory
 #
 # The importing playbook may set:
 #
@@ -13,10 +13,11 @@
 # in that case only the host pattern itself can raise the error.
 - name: Check the inventory
   hosts: >-
-    {{ 'paxosnodes:clients:monitoring' if groups | own_hosts
+    {{ 'paxosnodes:clients:monitoring' if groups | paxos.twisted.own_hosts
        else 'localhost' if ansible_limit is not defined
        else undef('The inventory has no hosts in the paxosnodes group, so --limit matches none.') }}
   gather_facts: false
+  strategy: linear
   any_errors_fatal: true
   tags: [always]
   tasks:
@@ -25,28 +26,32 @@
         msg: |-
           {{ preflight_problem }}
           Inventory: {{ ansible_inventory_sources | join(', ') }}
-          {% if ansible_config_file | default('', true) | dirname in [playbook_dir, playbook_dir | dirname] %}
-          To use your own hosts, edit ansible/inventories/lab/hosts.yml or pass another inventory with -i.
+          {% if ansible_config_file %}
+          Edit the inventory, or pass another one with -i. `paxosctl init` creates a deployment directory for your hosts.
           {% else %}
-          Ansible has not read the project's ansible.cfg, which names the inventory. It looks only in the current directory, and not
-          if that is world-writable, as on a Windows drive under WSL. Run: export ANSIBLE_CONFIG={{ (playbook_dir ~ '/ansible.cfg') | quote }}
+          Ansible has not read an ansible.cfg, which names the inventory. It looks only in the current directory, and not if that is
+          world-writable, as on a Windows drive under WSL. Change to your deployment's directory, or set ANSIBLE_CONFIG to its ansible.cfg.
+          `paxosctl init` creates such a directory.
           {% endif %}
-          To use the virtual lab, run `make lab`, then pass -i {{ (playbook_dir ~ '/inventories/virtual') | relpath }}
+          {% if 'root' | paxos.twisted.project_path | paxos.twisted.is_source_tree %}
+          To use the virtual lab, run `make lab`, then pass -i {{ ('collection' | paxos.twisted.project_path ~ '/inventories/virtual') | relpath }}
+          {% endif %}
       vars:
-        preflight_problem: "{{ hostvars | cluster_hosts(groups | own_hosts) | unconfigured_inventory_problem(groups) }}"
+        preflight_problem: >-
+          {{ hostvars | paxos.twisted.cluster_hosts(groups | paxos.twisted.own_hosts) | paxos.twisted.unconfigured_inventory_problem(groups) }}
       when: preflight_problem | length > 0
       run_once: true
 
     - name: Validate the inventory
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: inventory
         rolespec_validate: false # these tasks report all problems together, with clearer messages
       when: preflight_strict | default(true) | bool
 
     - name: Check the controller's directories
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: preflight_controller
         rolespec_validate: false
 

@@ -3,8 +3,8 @@
 # playbook changes nothing on the hosts, and works while hosts or nodes are down. See "What is safe to share" in
 # docs/security.md.
 #
-#   ansible-playbook ansible/collect.yml
-#   ansible-playbook ansible/collect.yml -e collect_tail=50 --limit node2
+#   ansible-playbook paxos.twisted.collect
+#   ansible-playbook paxos.twisted.collect -e collect_tail=50 --limit node2
 #
 #   collect_since       The start of the logs, such as -30min or 2027-01-09T14:30. The default is -2h for an archive.
 #   collect_tail        Print this many lines of the nodes' log instead of writing an archive.
@@ -20,6 +20,7 @@
 - name: Collect diagnostics
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
+  strategy: linear
   become: true
   environment:
     TMPDIR: /dev/shm # Ansible unpacks each module into a temporary directory, and the disks may be full.
@@ -29,17 +30,23 @@
     - name: Read the options
       ansible.builtin.set_fact:
         collect_started_s: "{{ now().timestamp() }}"
-        collect_age_s: "{{ 0 if collect_lines and collect_since is not defined else collect_since | default('-2h') | age_seconds('collect_since') }}"
-        collect_archive: "{{ collect_to | default(playbook_dir | dirname ~ '/reports/collect-' ~ now(utc=true, fmt='%Y%m%dT%H%M%SZ')) }}.tar.gz"
+        collect_age_s: >-
+          {{ 0 if collect_lines and collect_since is not defined else collect_since | default('-2h') | paxos.twisted.age_seconds('collect_since') }}
       run_once: true
 
     - name: Gather host facts
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: facts
+        public: true
+
+    - name: Name the archive
+      ansible.builtin.set_fact:
+        collect_archive: "{{ collect_to | default(cluster_deployment.reports ~ '/collect-' ~ now(utc=true, fmt='%Y%m%dT%H%M%SZ')) }}.tar.gz"
+      run_once: true
 
     - name: Read the host's logs and state
-      paxos_diagnostics:
+      paxos.twisted.paxos_diagnostics:
         layout: "{{ cluster_layout }}"
         parts: "{{ (['node_log'] if 'paxosnodes' in group_names else []) + ([] if collect_lines else ['other_logs', 'host']) }}"
         age_s: "{{ collect_age_s }}"
@@ -54,7 +61,7 @@
 
     # In a partition, some hosts reach more nodes than others.
     - name: Query the nodes from the host that reaches the most
-      paxos_diagnostics:
+      paxos.twisted.paxos_diagnostics:
         layout: "{{ cluster_layout }}"
         parts: "{{ ['cluster'] + (['recording'] if collect_recording | default(true) | bool else []) }}"
         node_ids: >-
@@ -72,14 +79,14 @@
       ignore_errors: true
 
     - name: Merge the logs and remove credentials
-      paxos_bug_report:
+      paxos.twisted.paxos_bug_report:
         hosts: >-
           {% set hosts = {} %}
           {%- for host in ansible_play_hosts_all %}
           {%- set machine = hostvars[host].cluster_machine | default({}) %}
           {%- set result = hostvars[host].collect_host | default({}) %}
           {%- set _ = hosts.update({host: {'result': result, 'version': machine.facts.programs.source.version} if result.logs is defined
-                                          else {'error': result.msg | default(machine.msg) | default('') | unreachable_reason}}) %}
+                                          else {'error': result.msg | default(machine.msg) | default('') | paxos.twisted.unreachable_reason}}) %}
           {%- endfor %}{{ hosts }}
         cluster: >-
           {{ ansible_play_hosts_all | map('extract', hostvars) | selectattr('collect_cluster.files', 'defined')
@@ -90,11 +97,11 @@
       register: collect_report
       delegate_to: localhost
       vars:
-        ansible_connection: paxos_controller
+        ansible_connection: paxos.twisted.paxos_controller
       run_once: true
 
     - name: Print the result
-      ansible.builtin.debug:
+      paxos.twisted.paxos_show:
         msg: |-
           {% if collect_lines %}
           {{ collect_report.log }}

@@ -24,6 +24,7 @@
 - name: Restart nodes whose release or configuration changed, one at a time
   hosts: paxosnodes:&paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   serial: 1
   max_fail_percentage: 0
@@ -31,77 +32,82 @@
   tasks:
     - name: Restart the node
       ansible.builtin.include_role:
-        name: paxosnode
+        name: paxos.twisted.paxosnode
         tasks_from: restart
       when: paxosnode_is_outdated
 
 - name: Verify the nodes
   hosts: paxosnodes:&paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   tags: [nodes, verify]
   tasks:
     - name: Verify the node
       ansible.builtin.include_role:
-        name: paxosnode
+        name: paxos.twisted.paxosnode
         tasks_from: verify
       when: not ansible_check_mode or cluster_machine.facts.unit.exists
 
     - name: Remove old releases
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: cleanup
       when: cluster_release is defined and paxosnode_deferral.msg is not defined # that node still runs an old one
 
 - name: Configure the clients
   hosts: clients:&paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   tags: [clients]
   roles:
-    - role: bankclient
+    - role: paxos.twisted.bankclient
   tasks:
     - name: Remove old releases
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: cleanup
       when: cluster_release is defined and 'paxosnodes' not in group_names
 
 - name: Deploy node_exporter
   hosts: paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   force_handlers: true
   tags: [monitoring]
   roles:
-    - role: node_exporter
+    - role: paxos.twisted.node_exporter
 
 - name: Deploy Prometheus, Alertmanager and Grafana
   hosts: monitoring:&paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   force_handlers: true
   tags: [monitoring]
   roles:
-    - role: prometheus
-    - role: grafana
+    - role: paxos.twisted.prometheus
+    - role: paxos.twisted.grafana
       tags: [grafana]
 
 - name: Verify the cluster
   hosts: clients:&paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   tags: [verify]
   tasks:
     # scale.yml runs this check itself, after it stops the test load.
     - name: Verify that the replicas are consistent
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: verify
       when: scale_members is not defined and not ansible_check_mode
 
     - name: Summarize the deployment
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: summary
       when: cluster_compared.stdout is defined

@@ -3,9 +3,9 @@
 # The backups, the secrets on the controller and all files that the playbooks did not create are kept.
 # NAME is the inventory's cluster_name. Nothing is removed if a host has a cluster with that name but another CA.
 #
-#   ansible-playbook ansible/destroy.yml -e confirm=NAME
-#   ansible-playbook ansible/destroy.yml -e confirm=NAME -e destroy_packages=yes   also purge the monitoring packages
-#   ansible-playbook ansible/destroy.yml -e confirm=NAME -e destroy_secrets=yes    also delete the CA, the keys and Grafana's password
+#   ansible-playbook paxos.twisted.destroy -e confirm=NAME
+#   ansible-playbook paxos.twisted.destroy -e confirm=NAME -e destroy_packages=yes   also purge the monitoring packages
+#   ansible-playbook paxos.twisted.destroy -e confirm=NAME -e destroy_secrets=yes    also delete the CA, the keys and Grafana's password
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -15,11 +15,12 @@
 - name: Confirm the removal
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
+  strategy: linear
   tasks:
     # This finds a missing vault password before any host is changed.
     - name: List the secrets to delete
       ansible.builtin.import_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: remove_certificates
       vars:
         cluster_only_lists_secrets: true
@@ -54,6 +55,7 @@
 - name: Remove the cluster from the hosts
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
+  strategy: linear
   become: true
   vars_files: [vars/installed_files.yml]
   vars:
@@ -78,7 +80,7 @@
 
     # The agent would restart the node, so it stops first.
     - name: Stop and disable the cluster's services
-      paxos_service:
+      paxos.twisted.paxos_service:
         layout: "{{ cluster_layout }}"
         name: "{{ (destroy_timers if cluster_layout.manager != 'daemon' else []) + destroy_units | sort }}"
         enabled: false
@@ -87,7 +89,7 @@
     # The next deployment with this CA would otherwise accept the revoked certificates again.
     - name: Save the revocations
       ansible.builtin.import_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: save_revocations
 
     - name: Refuse to delete the last copy of the revocations
@@ -123,7 +125,7 @@
       when: destroy_facts.has_supervisor
 
     - name: Remove the cluster's data, configuration and programs
-      paxos_remove:
+      paxos.twisted.paxos_remove:
         files: "{{ destroy_files | flatten }}"
         directories: "{{ destroy_directories }}"
         spare: ["{{ cluster_secrets_dir }}", "{{ backup_dir | default('') }}"]
@@ -139,8 +141,8 @@
 
     # Other hosts may share this directory.
     - name: Remove the cluster's directory if it is empty
-      paxos_files:
-        files: "{{ [cluster_layout.base_dir | dirname] | absent_files(if_empty=true) }}"
+      paxos.twisted.paxos_files:
+        files: "{{ [cluster_layout.base_dir | dirname] | paxos.twisted.absent_files(if_empty=true) }}"
       when: not destroy_facts.is_root
 
     # An account stays as long as its home does. Otherwise, the next account to get its ID would own the files that were kept.
@@ -166,32 +168,34 @@
 - name: Remove the packaged monitoring services
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
+  strategy: linear
   become: true
   tasks:
     - name: Remove the node exporter
       ansible.builtin.include_role:
-        name: node_exporter
+        name: paxos.twisted.node_exporter
         tasks_from: destroy
 
     - name: Remove Prometheus and Alertmanager
       ansible.builtin.include_role:
-        name: prometheus
+        name: paxos.twisted.prometheus
         tasks_from: destroy
       when: inventory_hostname in groups['monitoring']
 
     - name: Remove Grafana
       ansible.builtin.include_role:
-        name: grafana
+        name: paxos.twisted.grafana
         tasks_from: destroy
       when: inventory_hostname in groups['monitoring']
 
 - name: Update the controller
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
+  strategy: linear
   vars:
     destroy_found: "{{ ansible_play_hosts | map('extract', hostvars, ['cluster_machine', 'facts', 'cluster']) | select | length > 0 }}"
     destroy_is_complete: "{{ ansible_limit is not defined and groups['paxosnodes'] is subset(ansible_play_hosts) }}"
-    destroy_remaining_hosts: "{{ groups | own_hosts | reject('in', ansible_play_hosts) }}"
+    destroy_remaining_hosts: "{{ groups | paxos.twisted.own_hosts | reject('in', ansible_play_hosts) }}"
   tasks:
     # A cluster that still runs somewhere cannot be maintained without its secrets.
     - name: Decide whether the secrets are still needed
@@ -213,23 +217,23 @@
       run_once: true
 
     - name: Forget the deployment
-      paxos_remove:
+      paxos.twisted.paxos_remove:
         files: ["{{ cluster_deployment_record }}"]
         directories: []
       delegate_to: localhost
       vars:
-        ansible_connection: paxos_controller
+        ansible_connection: paxos.twisted.paxos_controller
       when: destroy_is_complete
       run_once: true
 
     - name: Tidy the controller's secrets
       ansible.builtin.import_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: remove_certificates
       vars:
         cluster_keeps_secrets: "{{ not destroy_secrets | default(false) | bool or destroy_obstacle | length > 0 }}"
 
     - name: Say what was kept
-      ansible.builtin.debug:
+      paxos.twisted.paxos_show:
         msg: "{{ lookup('ansible.builtin.template', 'destroy_summary.txt.j2') | trim }}"
       run_once: true

@@ -16,9 +16,10 @@
 - name: Run the failover test
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
+  strategy: linear
   any_errors_fatal: true
   tasks:
     - name: Inject faults and check the results
       ansible.builtin.include_role:
-        name: crash_test
+        name: paxos.twisted.crash_test
         tasks_from: "{{ 'agents_only' if crash_test_agents_dir is defined else 'main' }}"

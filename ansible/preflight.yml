@@ -17,24 +17,26 @@
 - name: Run host preflight checks
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
+  strategy: linear
   become: true
   tags: [always]
   tasks:
     - name: Run host preflight checks
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: preflight_hosts
 
 - name: Run cluster preflight checks
   hosts: paxosnodes:&paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   any_errors_fatal: true
   tags: [always]
   tasks:
     - name: Run cluster preflight checks
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: preflight_cluster
 
     # Otherwise, an upgrade with the wrong inventory, or after destroy.yml, would succeed with a new and empty cluster.
@@ -50,20 +52,21 @@
 - name: Check what will be installed
   hosts: paxosnodes:clients:monitoring:&paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   any_errors_fatal: true
   tags: [always]
   tasks:
     - name: Check the release, the configuration, the network and the certificates
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: preflight_install
       vars:
         cluster_is_maintenance: "{{ not preflight_may_create | default(false) }}"
 
     - name: Check the test load
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: check_load
       when: preflight_checks_load | default(false) and cluster_test_load_enabled | default(false) | bool
 
@@ -71,20 +74,21 @@
 - name: Check for existing monitoring services
   hosts: paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   any_errors_fatal: true
   tags: [monitoring]
   tasks:
     - name: Run the preflight checks for the node exporter
       ansible.builtin.include_role:
-        name: node_exporter
+        name: paxos.twisted.node_exporter
         tasks_from: preflight
       when:
         - prepare_monitoring | default(false)
 
     - name: Run the preflight checks for Prometheus and Alertmanager
       ansible.builtin.include_role:
-        name: prometheus
+        name: paxos.twisted.prometheus
         tasks_from: preflight
       when:
         - prepare_monitoring | default(false)
@@ -92,7 +96,7 @@
 
     - name: Run the preflight checks for Grafana
       ansible.builtin.include_role:
-        name: grafana
+        name: paxos.twisted.grafana
         tasks_from: preflight
       when:
         - prepare_monitoring | default(false)
@@ -101,11 +105,12 @@
 - name: Build the release
   hosts: paxosnodes:clients:&paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   any_errors_fatal: true
   tags: [nodes, clients]
   tasks:
     - name: Build the release
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: build

@@ -9,73 +9,79 @@
 - name: Keep the revocations that a restore would undo
   hosts: paxosnodes:clients:monitoring:&paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   any_errors_fatal: true
   tags: [nodes]
   tasks:
     - name: Save the cluster's revocations
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: save_revocations
       when: restore_backup is defined
 
 - name: Prepare hosts without root
   hosts: paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   any_errors_fatal: true
   tags: [always] # with several tags, skipping any one of them would skip this play
   tasks:
     - name: Install daemonctl
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: daemonctl
       when: cluster_layout.manager == 'daemon' and ansible_run_tags | list != ['verify']
 
     - name: Prepare for a change of the host's name
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: host_name
       when: not cluster_machine.facts.is_root and ansible_run_tags | list != ['verify']
 
 - name: Install the software
   hosts: paxosnodes:clients:&paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   any_errors_fatal: true
   tags: [nodes, clients]
   tasks:
     - name: Install the release
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: release
 
 - name: Configure the nodes
   hosts: paxosnodes:&paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   any_errors_fatal: true
   tags: [nodes]
   roles:
-    - role: paxosnode
+    - role: paxos.twisted.paxosnode
 
 # Stop the nodes only after the release and the configuration have been validated. Otherwise they might fail to start again.
 - name: Make room for a restore
   hosts: paxosnodes:clients:monitoring:&paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   any_errors_fatal: true
   tags: [nodes]
   tasks:
     - name: Stop the old cluster and set its data aside
       ansible.builtin.include_role:
-        name: paxosnode
+        name: paxos.twisted.paxosnode
         tasks_from: restore_stop
       when: restore_backup is defined
 
 - name: Stop all nodes if that is requested, or if the cluster is down
   hosts: paxosnodes:&paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   any_errors_fatal: true
   tags: [nodes]
@@ -88,7 +94,7 @@
       register: prepare_status
       changed_when: false
       failed_when: false
-      until: not prepare_status | is_cluster_down
+      until: not prepare_status | paxos.twisted.is_cluster_down
       retries: 4
       delay: 3
       ignore_errors: true
@@ -98,12 +104,12 @@
       when: prepare_may_restart_unavailable | default(false) and cluster_machine.facts.unit.exists and not ansible_check_mode
 
     - name: Stop the node
-      paxos_service:
+      paxos.twisted.paxos_service:
         layout: "{{ cluster_layout }}"
         name: "{{ cluster_layout.units.paxosnode }}"
         state: stopped
       when:
-        - deploy_stop_all | default(false) | bool or prepare_status | is_cluster_down
+        - deploy_stop_all | default(false) | bool or prepare_status | paxos.twisted.is_cluster_down
         - cluster_machine.facts.unit.exists
 
 # This must follow the node preflight checks. The tools of a release that is too old for the cluster cannot even take a
@@ -111,23 +117,25 @@
 - name: Activate the release's command-line tools
   hosts: paxosnodes:clients:&paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   any_errors_fatal: true
   tags: [nodes, clients]
   tasks:
     - name: Activate the release's command-line tools
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: commands
 
 - name: Start stopped nodes
   hosts: paxosnodes:&paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   any_errors_fatal: true
   tags: [nodes]
   tasks:
     - name: Start the node
       ansible.builtin.include_role:
-        name: paxosnode
+        name: paxos.twisted.paxosnode
         tasks_from: start

@@ -3,7 +3,7 @@
 # it moves to another host, update the inventory first. Any old data directory is renamed, not deleted. With cluster_test_load_enabled,
 # the playbook fails if any client request fails.
 #
-#   ansible-playbook ansible/replace.yml -e replace_node=node2
+#   ansible-playbook paxos.twisted.replace -e replace_node=node2
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -13,6 +13,7 @@
 - name: Check the option
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
+  strategy: linear
   tasks:
     - name: Validate replace_node
       ansible.builtin.assert:
@@ -30,10 +31,11 @@
 - name: Check the quorum
   hosts: paxosnodes
   gather_facts: false
+  strategy: linear
   become: true
   any_errors_fatal: true
   roles:
-    - role: cluster # for its variables
+    - role: paxos.twisted.cluster # for its variables
   tasks:
     - name: Query the node's readiness
       ansible.builtin.uri:
@@ -58,8 +60,8 @@
         quiet: true
         fail_msg: >-
           Without {{ replace_node }}, only {{ replace_responses | length }} of {{ replace_count }} members are ready. Adding a
-          node requires a quorum. No changes were made. Start the other nodes, or see "Recover from quorum loss" in
-          docs/operations.md.
+          node requires a quorum. No changes were made. Start the other nodes, or see
+          `paxosctl guide operations recover-from-quorum-loss`.
       vars:
         replace_responses: >-
           {{ groups['paxosnodes'] | map('extract', hostvars, 'replace_members') | selectattr('stdout', 'defined')
@@ -70,10 +72,11 @@
 - name: Rename the old data directory
   hosts: "{{ replace_node | default([]) }}"
   gather_facts: false
+  strategy: linear
   become: true
   tasks:
     - name: Stop the node
-      paxos_service:
+      paxos.twisted.paxos_service:
         layout: "{{ cluster_layout }}"
         name: "{{ cluster_layout.units.paxosnode }}"
         state: stopped
@@ -81,7 +84,7 @@
 
     - name: Set the old data aside
       ansible.builtin.include_role:
-        name: paxosnode
+        name: paxos.twisted.paxosnode
         tasks_from: set_aside
       when: cluster_machine.facts.data.entries | reject('in', ['lost+found', 'lock']) | length > 0
 

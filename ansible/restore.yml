@@ -4,8 +4,8 @@
 # Without confirm=NAME, it only says what it would do, unless a file is named and the cluster was never deployed.
 # If it is interrupted, run it again.
 #
-#   ansible-playbook ansible/restore.yml -e confirm=NAME                                  the newest intact backup
-#   ansible-playbook ansible/restore.yml -e confirm=NAME -e paxosnode_restore_from=FILE   a file on the controller
+#   ansible-playbook paxos.twisted.restore -e confirm=NAME                                  the newest intact backup
+#   ansible-playbook paxos.twisted.restore -e confirm=NAME -e paxosnode_restore_from=FILE   a file on the controller
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -15,6 +15,7 @@
 - name: Run host preflight checks
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
+  strategy: linear
   become: true
   tags: [always]
   vars:
@@ -35,25 +36,26 @@
 
     - name: Run host preflight checks
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: preflight_hosts
 
 - name: Choose the backup, check it and confirm the restore
   hosts: paxosnodes:clients:monitoring:&paxos_available
   gather_facts: false
+  strategy: linear
   become: true
   any_errors_fatal: true
   tags: [always]
   tasks:
     - name: Fetch the newest backup
       ansible.builtin.import_role:
-        name: paxosnode
+        name: paxos.twisted.paxosnode
         tasks_from: restore_newest
       when: paxosnode_restore_from | length == 0
 
     - name: Check the backup and the confirmation
       ansible.builtin.import_role:
-        name: paxosnode
+        name: paxos.twisted.paxosnode
         tasks_from: restore_plan
 
 - name: Deploy the cluster with the backup's state

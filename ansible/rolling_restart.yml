@@ -2,7 +2,7 @@
 # Restart the nodes one at a time, leader last, without downtime. The playbook fails if the leader changes more than once or,
 # with cluster_test_load_enabled, if any client request fails.
 #
-#   ansible-playbook ansible/rolling_restart.yml
+#   ansible-playbook paxos.twisted.rolling_restart
 
 - name: Check the inventory and the hosts
   ansible.builtin.import_playbook: check_hosts.yml
@@ -13,6 +13,7 @@
 - name: Record the start time on each node
   hosts: paxosnodes
   gather_facts: false
+  strategy: linear
   become: true
   tasks:
     - name: Record the start time
@@ -24,11 +25,12 @@
 - name: Plan the restart and start the test load
   hosts: clients
   gather_facts: false
+  strategy: linear
   become: true
   tasks:
     - name: Verify that the replicas are consistent
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: verify
 
     - name: Identify the leader
@@ -41,7 +43,7 @@
 
     - name: Start the test load
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: start_load
 
     - name: Group the nodes so that the leader restarts last
@@ -55,13 +57,14 @@
   hosts: rolling_followers:rolling_leader
   order: inventory
   gather_facts: false
+  strategy: linear
   become: true
   serial: 1
   max_fail_percentage: 0
   tasks:
     - name: Record the node's election wins
       ansible.builtin.include_role:
-        name: paxosnode
+        name: paxos.twisted.paxosnode
         tasks_from: elections
       vars:
         paxosnode_elections_since_ns: "{{ rolling_start_time.stdout }}"
@@ -69,18 +72,19 @@
 
     - name: Restart the node
       ansible.builtin.include_role:
-        name: paxosnode
+        name: paxos.twisted.paxosnode
         tasks_from: restart
       when: paxosnode_is_outdated | default(true) # upgrade.yml sets it
 
 - name: Count leader changes
   hosts: paxosnodes
   gather_facts: false
+  strategy: linear
   become: true
   tasks:
     - name: Record the node's election wins
       ansible.builtin.include_role:
-        name: paxosnode
+        name: paxos.twisted.paxosnode
         tasks_from: elections
       vars:
         paxosnode_elections_since_ns: "{{ rolling_start_time.stdout }}"
@@ -89,11 +93,12 @@
 - name: Stop the test load and verify the cluster
   hosts: clients
   gather_facts: false
+  strategy: linear
   become: true
   tasks:
     - name: Stop the test load and verify the cluster
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: stop_load
 
     - name: Check the number of leader changes

@@ -4,7 +4,7 @@
 # group for this run, because the playbook stops nodes only on hosts in our groups. With cluster_test_load_enabled,
 # the playbook fails if any client request fails. This playbook is idempotent.
 #
-#   ansible-playbook ansible/scale.yml
+#   ansible-playbook paxos.twisted.scale
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -20,11 +20,12 @@
 - name: Start the test load
   hosts: clients
   gather_facts: false
+  strategy: linear
   become: true
   tasks:
     - name: Start the test load
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: start_load
 
 - name: Deploy and update the membership
@@ -35,28 +36,30 @@
 - name: Stop removed nodes
   hosts: clients:monitoring:!paxosnodes
   gather_facts: false
+  strategy: linear
   become: true
   tasks:
     - name: Stop and disable the node
-      paxos_service:
+      paxos.twisted.paxos_service:
         layout: "{{ cluster_layout }}"
         name: "{{ cluster_layout.units.paxosnode }}"
         enabled: false
         state: stopped
-      when: cluster_machine.facts.unit.exists and cluster_machine.facts | configured_cluster_name == cluster_name | default('lab') | string
+      when: cluster_machine.facts.unit.exists and cluster_machine.facts | paxos.twisted.configured_cluster_name == cluster_name | default('lab') | string
 
 - name: Stop the test load and verify the cluster
   hosts: clients
   gather_facts: false
+  strategy: linear
   become: true
   tasks:
     - name: Stop the test load and verify the cluster
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: stop_load
 
     - name: Update the controller's client configuration and summarize the deployment
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: summary
       when: not ansible_check_mode

@@ -10,16 +10,18 @@
 - name: Gather service status
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
+  strategy: linear
   become: true
   tasks:
     - name: Read the service state
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: facts
 
 - name: Report cluster status
   hosts: clients
   gather_facts: false
+  strategy: linear
   become: true
   tasks:
     - name: Query the status of all nodes
@@ -52,7 +54,7 @@
       delegate_to: "{{ groups['monitoring'] | first }}"
 
     - name: Print the status
-      ansible.builtin.debug:
+      paxos.twisted.paxos_show:
         msg: |-
           {{ status_nodes.stdout | default('No client host is reachable.') }}
           {% for host in groups['paxosnodes'] %}
@@ -62,7 +64,7 @@
           {% set detail = unit.status or unit.result or machine.facts.layout.manager %}
           {{ host }}: service {{ unit.active }} ({{ detail }}), {{ machine.facts.data.free_mb }} MB free at {{ machine.facts.data.mount }}
           {% else %}
-          {{ host }}: not reachable: {{ machine.msg | default('') | unreachable_reason }}
+          {{ host }}: not reachable: {{ machine.msg | default('') | paxos.twisted.unreachable_reason }}
           {% endif %}
           {% endfor %}
           alerts: {{ (status_alerts.json.data.alerts | selectattr('state', 'equalto', 'firing') | map(attribute='labels.alertname') | unique

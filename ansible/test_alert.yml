@@ -1,7 +1,7 @@
 ---
 # Send a test alert to prometheus_alert_webhook. This playbook succeeds only if the webhook accepts it, and changes nothing.
 #
-#   ansible-playbook ansible/test_alert.yml
+#   ansible-playbook paxos.twisted.test_alert
 
 - name: Check the hosts
   ansible.builtin.import_playbook: check_hosts.yml
@@ -12,9 +12,10 @@
 - name: Send a test alert
   hosts: monitoring
   gather_facts: false
+  strategy: linear
   become: true
   tasks:
     - name: Send a test alert
       ansible.builtin.include_role:
-        name: prometheus
+        name: paxos.twisted.prometheus
         tasks_from: test_alert

@@ -3,9 +3,9 @@
 # with cluster_test_load_enabled, if any client request fails. Nodes that are up to date are not restarted.
 # If no node is ready, for example because a command stops them, all are restarted at once with the new release.
 #
-#   ansible-playbook ansible/upgrade.yml
-#   ansible-playbook ansible/upgrade.yml -e cluster_source=/somewhere/else   deploy another source tree, such as the previous version
-#   ansible-playbook ansible/upgrade.yml -e upgrade_finalize=yes             activate the new format and application versions permanently
+#   ansible-playbook paxos.twisted.upgrade
+#   ansible-playbook paxos.twisted.upgrade -e cluster_source=/somewhere/else   deploy another source tree, such as the previous version
+#   ansible-playbook paxos.twisted.upgrade -e upgrade_finalize=yes             activate the new format and application versions permanently
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -17,6 +17,7 @@
 - name: Recognize a rollback
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
+  strategy: linear
   tags: [always]
   tasks:
     - name: Find out which sources the command line names
@@ -40,22 +41,24 @@
 - name: Remove old releases
   hosts: paxosnodes:clients
   gather_facts: false
+  strategy: linear
   become: true
   tasks:
     - name: Remove old releases
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: cleanup
       when: cluster_release is defined
 
 - name: Finalize the upgrade
   hosts: "{{ 'clients[0]' if upgrade_finalize | default(false) | bool else '!all' }}"
   gather_facts: false
+  strategy: linear
   become: true
   tasks:
     - name: Start the test load
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: start_load
 
     - name: Switch the cluster to the new format and application versions
@@ -66,5 +69,5 @@
 
     - name: Stop the test load and verify the cluster
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: stop_load

@@ -31,7 +31,7 @@ STAGES = (
     *("quick", "checks", "core", "lab"),  # The gate.
     *("simulation", "integration", "examples", "compat", "platforms"),
     *("lab-maintenance", "lab-monitoring", "lab-errors", "lab-applications", "lab-examples", "lab-shared"),
-    *("lab-team", "lab-upgrade", "lab-recipes"),
+    *("lab-team", "lab-upgrade", "lab-recipes", "lab-package"),
 )
 
 DEFAULT_STAGES = {"integration": "integration", "requires": "checks", "ansible": "checks", "long": "simulation"}

@@ -1,6 +1,7 @@
 """Offline virtual environments that contain only a wheel and its transitive dependencies."""
 
 import re
+import shutil
 import subprocess
 import sys
 import venv
@@ -10,6 +11,26 @@ from importlib.metadata import distribution
 from pathlib import Path
 
 from packaging.requirements import Requirement
+
+
+def copy_repository(directory: Path) -> Path:
+    """Copy the working tree, without what Git ignores, into a new repository that has no commits."""
+    root = Path(__file__).resolve().parents[1]
+    names = subprocess.check_output(["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"], cwd=root)
+    for name in names.decode().split("\0")[:-1]:
+        if not name.startswith("tests/") and (root / name).exists():
+            (directory / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(root / name, directory / name, follow_symlinks=False)
+    subprocess.run(["git", "init", "--quiet"], cwd=directory, check=True)
+    return directory
+
+
+def commit_all(repository: Path) -> str:
+    """Commit every file, and return the commit."""
+    git = ["git", "-c", "user.name=test", "-c", "user.email=test@example.org", "-c", "commit.gpgsign=false"]
+    subprocess.run([*git, "add", "--all"], cwd=repository, check=True)
+    subprocess.run([*git, "commit", "--quiet", "--message=Release"], cwd=repository, check=True)
+    return subprocess.check_output([*git, "rev-parse", "HEAD"], cwd=repository, text=True).strip()
 
 
 def build_wheel(project: Path, directory: Path) -> Path:

@@ -67,10 +67,11 @@ def site_packages(venv_dir: Path) -> Path:
     return packages
 
 
-def test_wheel_contains_only_packages_plugin_and_license(wheel: Path) -> None:
+def test_wheel_contains_only_packages_collection_plugin_and_license(wheel: Path) -> None:
     names = zipfile.ZipFile(wheel).namelist()
     info = f"paxos_twisted-{PROJECT['version']}.dist-info"
     assert {name.split("/")[0] for name in names} == {
+        "ansible_collections",
         "paxos_twisted",
         "paxos_twisted_client",
         "paxos_twisted_lab",

@@ -34,6 +34,7 @@ jobs:
           - lab-team
           - lab-upgrade
           - lab-recipes
+          - lab-package
     steps:
       - uses: actions/checkout@v7
         with:

@@ -147,7 +147,7 @@ def import_images(host: PodmanHost, python_image: str, prometheus_image: str, et
     (extra / "etc" / "pip.conf").write_text("[global]\nno-index = true\n")
     # Like the upstream image, this one has its Python in /usr/local, which precedes Debian's on the PATH.
     archive = host.directory / "python.tar.gz"
-    build = [sys.executable, "-P", ROOT / "ansible/controller/interpreter.py", ROOT / "requirements/python.json"]
+    build = [sys.executable, "-P", ROOT / "ansible/plugins/plugin_utils/interpreter.py"]
     subprocess.run([*build, os.uname().machine, archive], check=True)
     (extra / "usr/local").mkdir(parents=True)
     subprocess.run(["tar", "-xf", archive, "--strip-components=1", "-C", extra / "usr/local"], check=True)

@@ -18,9 +18,9 @@ from tests.playbooks.webhook import HANG, SECRET, run_webhook
 
 pytestmark = [pytest.mark.stage("checks"), pytest.mark.requires("amtool")]
 
-alerting = load_module(ANSIBLE / "filter_plugins/alerting.py")
-runbooks = load_module(ANSIBLE / "filter_plugins/runbooks.py")
-module = load_module(ANSIBLE / "library/paxos_alertmanager.py")
+alerting = load_module(ANSIBLE / "plugins/filter/alerting.py")
+runbooks = load_module(ANSIBLE / "plugins/filter/runbooks.py")
+module = load_module(ANSIBLE / "plugins/modules/paxos_alertmanager.py")
 
 SHIPPED = (ANSIBLE.parent / "prometheus/alertmanager.yml").read_text()
 OWN = """

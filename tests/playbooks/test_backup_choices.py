@@ -15,18 +15,20 @@ from paxos_twisted.storage.backup import BackupReader
 from tests.playbooks.backup_files import EARLIER, FUTURE, LATER, catalog, schedule, truncate, write_backup
 from tests.playbooks.test_inventory_checks import ANSIBLE, load_module
 
-backups = load_module(ANSIBLE / "filter_plugins/backups.py")
+backups = load_module(ANSIBLE / "plugins/filter/backups.py")
 
 GOLDEN = Path(__file__).parents[1] / "golden"
 
 
 @pytest.fixture(scope="module")
 def module():
-    """The paxos_backups module, with the file that Ansible would bundle."""
-    utilities = SimpleNamespace(paxos_backup_catalog=catalog)
-    basic = SimpleNamespace(AnsibleModule=None)
-    with mock.patch.dict(sys.modules, {"ansible.module_utils": utilities, "ansible.module_utils.basic": basic}):
-        return load_module(ANSIBLE / "library/paxos_backups.py")
+    """The paxos_backups module, without Ansible, and with the catalog that the tests write backups with."""
+    bundled = {
+        "ansible.module_utils.basic": SimpleNamespace(AnsibleModule=None),
+        "ansible_collections.paxos.twisted.plugins.module_utils": SimpleNamespace(backup_catalog=catalog),
+    }
+    with mock.patch.dict(sys.modules, bundled):
+        return load_module(ANSIBLE / "plugins/modules/paxos_backups.py")
 
 
 @pytest.fixture

@@ -21,12 +21,12 @@ TOKEN = "aB3" * 14 + "A"
 
 @pytest.fixture(scope="module")
 def diagnostics():
-    return load_module(ANSIBLE / "library/paxos_diagnostics.py")
+    return load_module(ANSIBLE / "plugins/modules/paxos_diagnostics.py")
 
 
 @pytest.fixture(scope="module")
 def report():
-    return load_module(ANSIBLE / "action_plugins/paxos_bug_report.py")
+    return load_module(ANSIBLE / "plugins/action/paxos_bug_report.py")
 
 
 def json_line(clock, message):
@@ -168,7 +168,7 @@ def test_wrong_clock_is_reported(report):
 
 
 def test_start_of_the_logs_is_a_past_time():
-    age_seconds = load_module(ANSIBLE / "filter_plugins/durations.py").age_seconds
+    age_seconds = load_module(ANSIBLE / "plugins/filter/durations.py").age_seconds
     assert [age_seconds(text, "since") for text in ("-1h", "90min", "2 days ago")] == [3600, 5400, 172800]
     assert age_seconds("2026-01-01T12:00Z", "since") - age_seconds("2026-01-01 12:00-01:00", "since") > 3500
     for text in ("", "soon", "2", "2999-01-01", "2026-13-01"):

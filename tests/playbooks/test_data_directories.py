@@ -10,7 +10,7 @@ import pytest
 from paxos_twisted.storage.directory import create
 from tests.playbooks.test_inventory_checks import ANSIBLE, DATA, FACTS, load_module, paxos
 
-filters = load_module(ANSIBLE / "filter_plugins/data_directories.py")
+filters = load_module(ANSIBLE / "plugins/filter/data_directories.py")
 
 IDS = {"node1": 1, "node2": 2, "node3": 3}
 NEW_HOST = FACTS | {"unit": {"enabled": "", "active": "inactive"}, "has_daemon_log": False}
@@ -60,7 +60,7 @@ def test_surviving_client_shows_an_earlier_deployment():
 @pytest.mark.ansible
 def test_only_a_database_counts_as_data_that_was_set_aside(tmp_path):
     """destroy.yml keeps an operator's own files, which would then block every deployment."""
-    module = load_module(ANSIBLE / "library/paxos_facts.py")
+    module = load_module(ANSIBLE / "plugins/modules/paxos_facts.py")
     (tmp_path / "data-until-1.tar.gz").touch()
     (tmp_path / "data-until-2").mkdir()
     create(tmp_path / "data-until-3", "lab", 1)
@@ -88,7 +88,7 @@ def test_restore_keeps_only_what_it_has_finished_from_the_same_backup():
 @pytest.fixture
 def inspect(tmp_path, monkeypatch):
     """Return a function that inspects this host, under the name "renamed", as a user without root."""
-    module, uid = load_module(ANSIBLE / "library/paxos_facts.py"), os.geteuid() or pwd.getpwnam("nobody").pw_uid
+    module, uid = load_module(ANSIBLE / "plugins/modules/paxos_facts.py"), os.geteuid() or pwd.getpwnam("nobody").pw_uid
     monkeypatch.setattr(os, "geteuid", lambda: uid)
     monkeypatch.setattr(platform, "node", lambda: "renamed.example.com")
 
@@ -132,7 +132,7 @@ def test_renamed_host_without_data_is_recognized_by_its_address(tmp_path, inspec
 
 @pytest.mark.ansible
 def test_units_that_name_the_old_host_are_listed(tmp_path):
-    module = load_module(ANSIBLE / "library/paxos_facts.py")
+    module = load_module(ANSIBLE / "plugins/modules/paxos_facts.py")
     hosts = {"node.service": "old", "backup.service": platform.node(), "backup.timer": "old"}
     for name, host in hosts.items():
         (tmp_path / name).write_text(f"[Unit]\nConditionHost={host}\n")

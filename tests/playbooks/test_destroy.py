@@ -27,7 +27,7 @@ def list_files(root):
 @pytest.fixture
 def remover_class():
     pytest.importorskip("ansible.module_utils.basic")
-    return load_module(ANSIBLE / "library/paxos_remove.py").Remover
+    return load_module(ANSIBLE / "plugins/modules/paxos_remove.py").Remover
 
 
 def test_every_file_of_a_data_directory_is_listed():

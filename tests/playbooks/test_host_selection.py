@@ -20,7 +20,7 @@ def test_both_ansible_configs_are_equivalent() -> None:
     def load_config(directory: Path) -> dict[str, dict[str, str]]:
         config = configparser.ConfigParser()
         config.read(directory / "ansible.cfg")
-        for key in ("inventory", "roles_path", "filter_plugins", "library"):
+        for key in ("inventory", "roles_path", "collections_path"):
             config["defaults"][key] = str(directory / config["defaults"][key])
         return {name: dict(section) for name, section in config.items()}
 
@@ -65,6 +65,7 @@ def test_documented_playbook_commands_work_in_the_repository_root() -> None:
     pages = [ROOT / "README.md", *ROOT.glob("docs/*.md"), *ANSIBLE.glob("*.yml"), *ANSIBLE.glob("roles/*/README.md")]
     commands = [command for page in pages for command in re.findall(r"ansible-playbook [^`\n]+", page.read_text())]
     paths = {path for command in commands for path in re.findall(r"(?<=-i )\S+|(?<= )[\w/]+\.yml", command)}
+    paths |= {f"ansible/{name}.yml" for name in re.findall(r"(?<= )paxos\.twisted\.(\w+)", " ".join(commands))}
     assert "ansible/renew.yml" in paths
     assert [path for path in paths if not (ROOT / path).exists()] == []
 

@@ -15,11 +15,11 @@ pytestmark = [pytest.mark.ansible, pytest.mark.stage("checks")]
 LOCK_FILE = ANSIBLE.parent / "requirements/python.json"
 LOCK = json.loads(LOCK_FILE.read_text())
 
-host_files = load_module(ANSIBLE / "filter_plugins" / "host_files.py")
+host_files = load_module(ANSIBLE / "plugins/filter" / "host_files.py")
 
 
 def build(archive, machine, lock_file=LOCK_FILE):
-    command = [sys.executable, "-P", ANSIBLE / "controller/interpreter.py", lock_file, machine, archive]
+    command = [sys.executable, "-P", ANSIBLE / "plugins/plugin_utils/interpreter.py", machine, archive, lock_file]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 

@@ -26,7 +26,7 @@ def load_module(path: Path) -> Any:
     return module
 
 
-paxos = load_module(ANSIBLE / "filter_plugins" / "paxos.py")
+paxos = load_module(ANSIBLE / "plugins/filter" / "paxos.py")
 
 
 def make_host(address: str, node_id: int | None = None, **variables: Any) -> dict[str, Any]:

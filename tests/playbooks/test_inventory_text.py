@@ -8,7 +8,7 @@ from tests.playbooks.test_inventory_checks import ANSIBLE, load_module, paxos
 
 pytestmark = pytest.mark.stage("checks")
 
-inventory_text = load_module(ANSIBLE / "filter_plugins" / "inventory_text.py")
+inventory_text = load_module(ANSIBLE / "plugins/filter" / "inventory_text.py")
 
 
 def find_problems(directory, text):

@@ -23,13 +23,13 @@ from tests.playbooks.test_inventory_checks import ANSIBLE, load_module
 
 pytestmark = [pytest.mark.ansible, pytest.mark.skipif(sys.platform != "linux", reason="the modules run on Linux")]
 
-host_files = load_module(ANSIBLE / "filter_plugins" / "host_files.py")
+host_files = load_module(ANSIBLE / "plugins/filter" / "host_files.py")
 
-MODULE_UTILS = ANSIBLE / "roles/cluster/module_utils"
+MODULE_UTILS = ANSIBLE / "plugins/module_utils"
 
 
 def run_module(module: str, **arguments: Any) -> dict[str, Any]:
-    command = sys.executable, ANSIBLE / "library" / f"{module}.py"
+    command = sys.executable, ANSIBLE / "plugins/modules" / f"{module}.py"
     request = json.dumps({"ANSIBLE_MODULE_ARGS": arguments})
     output = subprocess.run(command, input=request, capture_output=True, text=True, check=False)
     assert output.stdout, output.stderr
@@ -84,12 +84,12 @@ def test_only_long_differences_are_summarized(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("address", "can_bind"), [("127.0.0.1", True), ("203.0.113.1", False), ("a..b", False)])
 def test_facts_tell_whether_the_address_can_be_bound(address: str, can_bind: bool) -> None:
-    facts = load_module(ANSIBLE / "library" / "paxos_facts.py")
+    facts = load_module(ANSIBLE / "plugins/modules" / "paxos_facts.py")
     assert (facts.inspect_address(address)["bind_error"] == "") == can_bind
 
 
 def test_facts_omit_link_local_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
-    facts = load_module(ANSIBLE / "library" / "paxos_facts.py")
+    facts = load_module(ANSIBLE / "plugins/modules" / "paxos_facts.py")
     results = [(socket.AF_INET6, 0, 0, "", ("fe80::1", 0, 0, 2)), (socket.AF_INET, 0, 0, "", ("192.0.2.1", 0))]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: results)
     monkeypatch.setattr(facts, "find_bind_error", lambda *_: "")
@@ -136,7 +136,7 @@ def test_program_that_another_user_has_planted_is_not_run(tmp_path: Path, monkey
     (base / "daemonctl").write_text(f"open('{tmp_path}/ran', 'w')")
     planted.parent.chmod(0o1777)
     os.chown(planted, 54321, 54321)
-    facts = load_module(ANSIBLE / "library" / "paxos_facts.py")
+    facts = load_module(ANSIBLE / "plugins/modules" / "paxos_facts.py")
     monkeypatch.setattr(os, "geteuid", lambda: facts.pwd.getpwnam("nobody").pw_uid)
     with monkeypatch.context() as patch:  # The directory may appear just after the check.
         patch.setattr(facts, "check_protected", lambda *_: [])
@@ -153,7 +153,10 @@ def test_program_that_another_user_has_planted_is_not_run(tmp_path: Path, monkey
 def test_configuration_without_a_deployment_record_is_obsolete(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, directory: str, file: str
 ) -> None:
-    module, uid = load_module(ANSIBLE / "library" / "paxos_facts.py"), os.geteuid() or pwd.getpwnam("nobody").pw_uid
+    module, uid = (
+        load_module(ANSIBLE / "plugins/modules" / "paxos_facts.py"),
+        os.geteuid() or pwd.getpwnam("nobody").pw_uid,
+    )
     monkeypatch.setattr(os, "geteuid", lambda: uid)
 
     def inspect() -> tuple[str, int | str | None]:
@@ -187,7 +190,9 @@ def test_prometheus_configuration_follows_the_cluster(use_tls: bool) -> None:
 
 def test_prometheus_without_targets_still_has_an_owner(tmp_path: Path) -> None:
     (tmp_path / "machine.yml").write_text("# The machines of cluster a.b. Written by ansible/deploy.yml.\n[]\n")
-    assert load_module(ANSIBLE / "library" / "paxos_facts.py").find_cluster_name(tmp_path / "machine.yml") == "a.b"
+    assert (
+        load_module(ANSIBLE / "plugins/modules" / "paxos_facts.py").find_cluster_name(tmp_path / "machine.yml") == "a.b"
+    )
 
 
 def test_secrets_do_not_reach_the_system_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -217,7 +222,7 @@ def test_removal_follows_no_link(tmp_path: Path) -> None:
 )
 def test_file_system_is_that_of_the_innermost_mount(path: str, expected: tuple[str, str]) -> None:
     mounts = "a / ext4 rw\nb /home autofs rw\nc /home nfs4 rw\nd /home/local xfs rw\n"
-    assert load_module(ANSIBLE / "library" / "paxos_facts.py").find_mount(path, mounts) == expected
+    assert load_module(ANSIBLE / "plugins/modules" / "paxos_facts.py").find_mount(path, mounts) == expected
 
 
 def test_only_unused_versions_of_an_archive_are_superseded() -> None:
@@ -229,7 +234,7 @@ def test_only_unused_versions_of_an_archive_are_superseded() -> None:
 
 
 def test_clusters_share_no_path_unit_or_account() -> None:
-    facts = load_module(ANSIBLE / "library" / "paxos_facts.py")
+    facts = load_module(ANSIBLE / "plugins/modules" / "paxos_facts.py")
     layouts = [facts.plan_system_layout(name, "/srv", "/srv") for name in ("a", "A", "verify", "x" * 62, "x" * 63)]
     shared = ("manager", "control", "journal", "unit_dir", "runtime_unit_dir", "base_dir", "suffix", "units")
     names = [value for layout in layouts for key, value in layout.items() if key not in shared]
@@ -427,7 +432,7 @@ def test_daemonctl_starts_only_named_units(layout: dict[str, Any], verb: str) ->
 
 def test_programs_for_the_hosts_use_no_syntax_newer_than_python_3_9() -> None:
     for path in [
-        *(ANSIBLE / "library").glob("*.py"),
+        *(ANSIBLE / "plugins/modules").glob("*.py"),
         *MODULE_UTILS.glob("*.py"),
         ANSIBLE / "roles/cluster/files/daemonctl",
     ]:

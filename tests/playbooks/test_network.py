@@ -12,7 +12,7 @@ from tests.playbooks.test_modules import run_module
 
 pytestmark = pytest.mark.stage("checks")
 
-network = load_module(ANSIBLE / "filter_plugins" / "network.py")
+network = load_module(ANSIBLE / "plugins/filter" / "network.py")
 
 GROUPS = {"paxosnodes": ["node1", "node2"], "clients": ["client"], "monitoring": ["monitor"]}
 HOSTS = {

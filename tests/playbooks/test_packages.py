@@ -10,7 +10,7 @@ from tests.playbooks.test_playbooks import ANSIBLE
 
 pytestmark = [pytest.mark.stage("checks"), pytest.mark.requires("apt-get", "dpkg-query")]
 
-facts = load_module(ANSIBLE / "library/paxos_facts.py")
+facts = load_module(ANSIBLE / "plugins/modules/paxos_facts.py")
 
 UBUNTU_22_04 = "2.31.2+ds1-1ubuntu1.22.04.3"
 DEBIAN_12 = "2.42.0+ds-5+deb12u1"

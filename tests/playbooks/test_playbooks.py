@@ -92,7 +92,7 @@ def test_defaults_match_argument_specs(role: str) -> None:
 def test_documented_variables_are_prefixed_and_used(role: str) -> None:
     texts = "".join(path.read_text() for path in ANSIBLE.rglob("*.yml") if path.name != "argument_specs.yml")
     texts += "".join(path.read_text() for path in ANSIBLE.rglob("*.j2"))
-    texts += "".join(path.read_text() for path in (ANSIBLE / "filter_plugins").glob("*.py"))
+    texts += "".join(path.read_text() for path in (ANSIBLE / "plugins/filter").glob("*.py"))
     for name, option in role_options(role).items():
         assert name.startswith(f"{role}_") and option["description"]
         assert re.search(rf"\b{name}\b", texts), f"{name} is described but used nowhere"
@@ -115,7 +115,7 @@ def has_defaults(role: str) -> bool:
 def test_role_variables_match_config_schema() -> None:
     specs, defaults = role_options("cluster"), read_yaml(ANSIBLE / "roles/cluster/defaults/main.yml")
     template = (ANSIBLE / "roles/cluster/templates/cluster.yml.j2").read_text()
-    shared = load_module(ANSIBLE / "filter_plugins/paxos.py").SHARED_KEYS
+    shared = load_module(ANSIBLE / "plugins/filter/paxos.py").SHARED_KEYS
     tuning = "alpha", "read_mode", "snapshot_interval_slots", "failure_detector", "timeouts", "multipaxos", "epaxos"
     local = "http_anonymous_read", "grafana_url", "tls_extra_names", "bench_metrics_port", "tunnel"
     assert {*shared, *tuning, *local, "auction"} == section_keys(ClusterFile).keys()
@@ -291,10 +291,12 @@ def test_tasks_on_the_controller_cannot_use_sudo() -> None:
     tasks = [task for task in list_tasks() if task.get("delegate_to") == "localhost"]
     assert tasks
     assert [
-        task["name"] for task in tasks if task.get("vars", {}).get("ansible_connection") != "paxos_controller"
+        task["name"]
+        for task in tasks
+        if task.get("vars", {}).get("ansible_connection") != "paxos.twisted.paxos_controller"
     ] == []
 
 
 def test_apt_waits_for_its_lock() -> None:
-    assert any("paxos_apt" in task for task in list_tasks())
+    assert any("paxos.twisted.paxos_apt" in task for task in list_tasks())
     assert [task["name"] for task in list_tasks() if "ansible.builtin.apt" in task] == []

@@ -68,9 +68,8 @@ def test_release_id_depends_on_the_contents_of_extra_wheels(tmp_path: Path) -> N
 def test_controller_ignores_become(tmp_path: Path) -> None:
     """Extra variables override everything that a task can set."""
     play = tmp_path / "play.yml"
-    load_plugins = {"import_role": {"name": "cluster", "tasks_from": "cleanup"}, "when": False}
     write = {"command": f"touch {tmp_path}/written", "delegate_to": "localhost"}
-    tasks = [load_plugins, write | {"vars": {"ansible_connection": "paxos_controller"}}]
+    tasks = [write | {"vars": {"ansible_connection": "paxos.twisted.paxos_controller"}}]
     play.write_text(json.dumps([{"hosts": "all", "tasks": tasks}]))
     become = "ansible_become=true ansible_become_user=nobody ansible_become_exe=/bin/false"
     run(find_program("ansible-playbook"), "-i", "node1,", str(play), "-e", become, code=0)
@@ -86,6 +85,6 @@ def test_failover_test_loads_a_custom_application_on_the_controller(tmp_path: Pa
         save("true", tmp_path / "passed"),
         preflight,
     ]
-    output = run_tasks(tmp_path, tasks, code=2, cluster_application="counter", inventory_dir=str(tmp_path))
+    output = run_tasks(tmp_path, tasks, code=2, cluster_application="counter")
     assert (tmp_path / "passed").exists(), output
     assert "stderr: The test needs the application" in " ".join(output.split())

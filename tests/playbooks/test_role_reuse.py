@@ -35,5 +35,5 @@ def test_roles_find_their_files_from_an_external_playbook(tmp_path: Path) -> Non
     assert "+bench_metrics_port: 7299" in output
     assert '+  - {id: 1, address: "10.0.0.1:7101"' in output
     assert re.search(r"\+ExecStart=/\S+/0123456789ab/bin/", output)
-    assert f"cluster_cert_dir: {ANSIBLE}/.secrets/{tmp_path.name}-lab\n" in output
+    assert f"cluster_cert_dir: {tmp_path}/.paxos/secrets/lab\n" in output
     assert f"cluster_source: {ANSIBLE.parent}\n" in output

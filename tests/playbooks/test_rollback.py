@@ -15,7 +15,7 @@ pytestmark = pytest.mark.ansible
 
 @pytest.fixture(scope="module")
 def rollback() -> Any:
-    return load_module(ANSIBLE / "filter_plugins" / "rollback.py")
+    return load_module(ANSIBLE / "plugins/filter" / "rollback.py")
 
 
 @pytest.fixture

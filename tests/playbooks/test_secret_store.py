@@ -16,8 +16,8 @@ from tests.playbooks.test_playbooks import ANSIBLE
 
 vault = pytest.importorskip("ansible.parsing.vault")
 
-from controller.secret_store import SecretStore  # noqa: E402 - it needs Ansible
-from controller.services import parse_services  # noqa: E402
+from ansible_collections.paxos.twisted.plugins.plugin_utils.secret_store import SecretStore  # noqa: E402 - it needs Ansible
+from ansible_collections.paxos.twisted.plugins.plugin_utils.services import parse_services  # noqa: E402
 
 pytestmark = pytest.mark.ansible
 
@@ -44,7 +44,7 @@ def write_secrets(directory, library, names=NEW_SECRETS):
 
 
 def load_action(name):
-    return load_module(ANSIBLE / f"roles/cluster/action_plugins/{name}.py")
+    return load_module(ANSIBLE / f"plugins/action/{name}.py")
 
 
 @pytest.mark.parametrize("evidence", ["marker", "marker without a password", "Git", "Git after the deletion"])

@@ -39,7 +39,7 @@ f /broken 'quote
 
 @pytest.fixture(scope="module")
 def facts():
-    return load_module(ANSIBLE / "library" / "paxos_facts.py")
+    return load_module(ANSIBLE / "plugins/modules" / "paxos_facts.py")
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import pytest
 
 from tests.playbooks.test_inventory_checks import ANSIBLE, load_module
 
-tunnel = load_module(ANSIBLE / "filter_plugins" / "tunnel.py")
+tunnel = load_module(ANSIBLE / "plugins/filter" / "tunnel.py")
 
 NODES = [{"id": 1, "address": "a:1", "http": "a:2"}, {"id": 2, "address": "[fd00::2]:1", "http": "[fd00::2]:2"}]
 FORWARDS = ["103:a:1", "104:a:2", "105:[fd00::2]:1", "106:[fd00::2]:2"]

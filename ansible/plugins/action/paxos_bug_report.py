@@ -19,7 +19,6 @@ import json
 import os
 import platform
 import re
-import runpy
 import sqlite3
 import tarfile
 import tempfile
@@ -31,11 +30,10 @@ from pathlib import Path
 from typing import Any
 
 from ansible.errors import AnsibleActionFail
-from ansible.plugins.action import ActionBase
 from ansible.release import __version__ as ansible_version
 
-# Ansible may be installed without our package.
-_SANITIZE = runpy.run_path(str(Path(__file__).resolve().parents[2] / "paxos_twisted/common/sanitize.py"))
+from ansible.plugins.action import ActionBase
+from paxos_twisted.common import sanitize
 
 UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 CLOCK_TOLERANCE_S = 1.0
@@ -73,7 +71,7 @@ def redact(text: str) -> str:
     """Replace everything that looks like a key, a password or a token."""
     for pattern, replacement in CREDENTIALS:
         text = pattern.sub(replacement, text)
-    return str(_SANITIZE["redact_tokens"](text))
+    return str(sanitize.redact_tokens(text))
 
 
 def unpack(data: str) -> gzip.GzipFile:
@@ -106,7 +104,7 @@ def format_entry(host: str, time_us: int, source: str, text: str, *, hides_urls:
     text = "REDACTED" if KEY_LINE.fullmatch(text) else text
     first, *others = redact(URL.sub(r"\1REDACTED", text) if hides_urls else text).rstrip().split("\n")
     lines = [first, *(f"    {line}" for line in others)]
-    escape = _SANITIZE["escape_control_chars"]
+    escape = sanitize.escape_control_chars
     return "\n".join(escape(f"{moment} {host} {source}: {line}".expandtabs()) for line in lines)
 
 
@@ -195,7 +193,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]  # Ansible is untyped.
         if not tail:
             missing = ["no client host could run paxosctl, so this directory is missing"]
             problems += [f"cluster: {problem}" for problem in cluster.get("problems", missing)]
-        problems = [_SANITIZE["escape_control_chars"](redact(problem)) for problem in problems]
+        problems = [sanitize.escape_control_chars(redact(problem)) for problem in problems]
         result = {"changed": False, "problems": problems}
         if tail:
             return result | {"log": "\n".join(deque(merge_logs(select_results(hosts), "nodes"), tail))}

@@ -17,21 +17,15 @@ The result has these keys:
 """
 
 import re
-import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from ansible.errors import AnsibleActionFail
+from ansible_collections.paxos.twisted.plugins.plugin_utils.secret_store import AUTHORITY_FILES, SecretStore
+from ansible_collections.paxos.twisted.plugins.plugin_utils.services import BUILT_IN_USERS, parse_services
+
 from ansible.plugins.action import ActionBase
-
-# The code must come from this checkout, even if the controller's environment has another version.
-sys.path.insert(0, str(Path(__file__).resolve().parents[4]))
-sys.path.append(str(Path(__file__).resolve().parents[3]))
-
-from controller.secret_store import AUTHORITY_FILES, SecretStore
-from controller.services import BUILT_IN_USERS, parse_services
-
 from paxos_twisted.common.principal import NODE
 from paxos_twisted.common.text_input import decode_text
 from paxos_twisted.security.identity import ISSUE_LOG_FILE, parse_trust_anchors

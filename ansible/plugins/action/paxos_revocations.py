@@ -11,19 +11,13 @@ In the result, `added` names the users and nodes whose entries are new or have c
 """
 
 import re
-import sys
 from pathlib import Path
 from typing import Any
 
 from ansible.errors import AnsibleActionFail
+from ansible_collections.paxos.twisted.plugins.plugin_utils.secret_store import SecretStore
+
 from ansible.plugins.action import ActionBase
-
-# The code must come from this checkout, even if the controller's environment has another version.
-sys.path.insert(0, str(Path(__file__).resolve().parents[4]))
-sys.path.append(str(Path(__file__).resolve().parents[3]))
-
-from controller.secret_store import SecretStore
-
 from paxos_twisted.common.principal import NODE
 from paxos_twisted.security.cutoffs import CUTOFF_FILE, Cutoff, format_cutoffs, merge_cutoffs, parse_cutoffs
 from paxos_twisted.security.identity import REVOCATION_FILE, IdentityError

@@ -32,22 +32,16 @@ The result has these keys:
 import os
 import secrets
 import subprocess
-import sys
 import tempfile
 from pathlib import Path
 from typing import Any
 
 from ansible.constants import DEFAULT_LOCAL_TMP
 from ansible.errors import AnsibleActionFail
+from ansible_collections.paxos.twisted.plugins.plugin_utils.secret_store import AUTHORITY_FILES, SecretStore
+from ansible_collections.paxos.twisted.plugins.plugin_utils.services import BUILT_IN_USERS, parse_services
+
 from ansible.plugins.action import ActionBase
-
-# The code must come from this checkout, even if the controller's environment has another version.
-sys.path.insert(0, str(Path(__file__).resolve().parents[4]))
-sys.path.append(str(Path(__file__).resolve().parents[3]))
-
-from controller.secret_store import AUTHORITY_FILES, SecretStore
-from controller.services import BUILT_IN_USERS, parse_services
-
 from paxos_twisted.common.principal import NODE, USER
 from paxos_twisted.security.ca import MissingAuthorityError, issue_certificates, write_atomically
 from paxos_twisted.security.cutoffs import CUTOFF_FILE, is_revoked

@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from library.paxos_facts import Facts
+    from ansible_collections.paxos.twisted.plugins.modules.paxos_facts import Facts
 
 IGNORED_ENTRIES = {"lost+found", "lock"}
 """What an empty data directory may contain."""

@@ -5,7 +5,6 @@ import hashlib
 import json
 import posixpath
 import re
-import runpy
 import tarfile
 from collections.abc import Iterable, Mapping
 from functools import partial
@@ -13,13 +12,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import yaml
+from ansible_collections.paxos.twisted.plugins.module_utils.ownership import check_not_planted
+from ansible_collections.paxos.twisted.plugins.plugin_utils import project
+
+lazy from paxos_twisted.security.self_signed import make_self_signed_pem
 
 if TYPE_CHECKING:
-    from library.paxos_facts import Facts, Layout
+    from ansible_collections.paxos.twisted.plugins.modules.paxos_facts import Facts, Layout
 
-REPOSITORY = Path(__file__).resolve().parents[2]
-OWNERSHIP_MODULE = REPOSITORY / "paxos_twisted/common/ownership.py"
-INTERPRETER_BUILDER = REPOSITORY / "ansible/controller/interpreter.py"
+OWNERSHIP_MODULE = project.COLLECTION_DIR / "plugins/module_utils/ownership.py"
+INTERPRETER_BUILDER = project.COLLECTION_DIR / "plugins/plugin_utils/interpreter.py"
 PYTHON_ARCHIVE = "cluster_python"
 OLD_RELEASES_KEPT = 2
 
@@ -84,11 +86,11 @@ def deployment_record(directory: str, base_port: int | str) -> dict[str, str]:
 
 
 def planted_path_problems(paths: Iterable[str], base_dir: str, claim: bool = False) -> list[str]:
-    """Report the paths on the controller that another user has planted. Those in this checkout are trusted like it."""
-    check_not_planted, problems = runpy.run_path(str(OWNERSHIP_MODULE))["check_not_planted"], []
+    """Report the paths on the controller that another user has planted. Those in the project are trusted like it."""
+    problems = []
     for path in (Path(base_dir, Path(text).expanduser()) for text in paths if text):
         try:
-            if ".." in path.parts or not path.is_relative_to(REPOSITORY):
+            if ".." in path.parts or not path.is_relative_to(project.PROJECT_DIR):
                 check_not_planted(path, claim=claim)
         except OSError as error:
             problems.append(str(error))
@@ -177,7 +179,7 @@ def has_archived_file(path: str, name: str) -> bool:
 
 
 def locked_python_archive(lock_file: str, machine: str) -> dict[str, str]:
-    """Describe the archive that controller/interpreter.py builds for an architecture, in the form of `archive_dir`."""
+    """Describe the archive that `INTERPRETER_BUILDER` builds for an architecture, in the form of `archive_dir`."""
     lock = json.loads(Path(lock_file).read_bytes())
     inputs = json.dumps(lock["packages"][machine]).encode() + INTERPRETER_BUILDER.read_bytes()
     source = f"python-{lock['version']}-{machine}"
@@ -216,6 +218,11 @@ def adapt_prometheus_config(text: str, directory: str, use_tls: bool) -> dict[st
     return config
 
 
+def self_signed_pem(_: object) -> str:
+    """Return a new private key and its certificate, with which a node exporter serves HTTPS."""
+    return make_self_signed_pem().decode()
+
+
 def certificate_fingerprints(pem: str) -> list[str]:
     """Return the first 16 hexadecimal digits of the SHA-256 fingerprint of each certificate, in order."""
     bodies = re.findall(r"(?s)-----BEGIN CERTIFICATE-----(.*?)-----END", pem)
@@ -248,6 +255,7 @@ class FilterModule:
             locked_python_archive,
             obsolete_programs,
             adapt_prometheus_config,
+            self_signed_pem,
             certificate_fingerprints,
         )
         return {function.__name__: function for function in functions}

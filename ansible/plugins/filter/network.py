@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any, TypedDict
 
 if TYPE_CHECKING:
-    from library.paxos_facts import Facts
+    from ansible_collections.paxos.twisted.plugins.modules.paxos_facts import Facts
 
 WILDCARDS = ("*", "0.0.0.0", "::")
 

@@ -13,18 +13,16 @@ import json
 import os
 import re
 import shlex
-import tomllib
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypedDict
 
 import jinja2
 import yaml
+from ansible_collections.paxos.twisted.plugins.plugin_utils import project
 
 if TYPE_CHECKING:
-    from library.paxos_facts import Facts
-
-REPOSITORY = Path(__file__).resolve().parents[2]
+    from ansible_collections.paxos.twisted.plugins.modules.paxos_facts import Facts
 
 GROUPS = ("paxosnodes", "monitoring", "clients")
 """The cluster's inventory groups. The inventory may have other hosts, which the playbooks must never contact."""
@@ -108,11 +106,6 @@ class Inspection(TypedDict, total=False):
 
     facts: Facts
     msg: str
-
-
-def repository_path(path: str) -> str:
-    """Resolve a path relative to the repository that contains this plugin, wherever the calling playbook is."""
-    return str(REPOSITORY / path)
 
 
 def own_hosts(groups: Mapping[str, list[str]]) -> list[str]:
@@ -414,12 +407,7 @@ def playbook_command(name: str, inventories: Iterable[str]) -> str:
     words = ["ansible-playbook"]
     for inventory in inventories:
         words += ["-i", os.path.relpath(inventory)]
-    return shlex.join([*words, os.path.relpath(REPOSITORY / "ansible" / name)])
-
-
-def console_scripts(pyproject: str) -> list[str]:
-    """Return the commands that the text of a pyproject.toml declares."""
-    return sorted(tomllib.loads(pyproject)["project"]["scripts"])
+    return shlex.join([*words, f"paxos.twisted.{Path(name).stem}"])
 
 
 def change_problems(
@@ -540,8 +528,9 @@ def ownership_problems(machines: Mapping[str, Inspection], cluster: str, authori
         elif (name or facts["authorities"]) and issuer not in authorities:
             problems.append(
                 f"{host} and cluster_cert_dir do not have the same CA, so its cluster may be someone else's. In that "
-                f"case, choose another cluster_name. If it is yours, restore the certificate directory; only if that "
-                f"is lost, add -e confirm_ca={issuer}"
+                f"case, choose another cluster_name. If it is yours, restore the certificate directory, or move it "
+                f"here from the clone that deployed it (ansible/.secrets/INVENTORY-{cluster}); only if that is lost, "
+                f"add -e confirm_ca={issuer}"
             )
         elif facts["unit_config"] not in ("", f"{facts['layout']['node_dir']}/cluster.yml"):
             problems.append(
@@ -589,7 +578,7 @@ def start_problems(
             f"{_hosts_have(missing)} no data, but {_hosts_have(with_data)} data. Are their disks mounted? If they "
             "are lost, so is the quorum. "
             f"Either go back to a backup with {playbook_command('restore.yml', inventories)}, "
-            'or first follow "Recover from quorum loss" in docs/operations.md, and then run: '
+            "or first follow `paxosctl guide operations recover-from-quorum-loss`, and then run: "
             f"{playbook_command('scale.yml', inventories)} -e '{json.dumps({'paxosnode_init_hosts': missing})}'"
         )
     elif with_data and len(missing) == 1:
@@ -723,7 +712,7 @@ def _address_problems(hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
 def _load_options() -> dict[str, Mapping[str, Any]]:
     """Return the argument specs of all roles, by variable."""
     options = {}
-    for specification in sorted(REPOSITORY.glob("ansible/roles/*/meta/argument_specs.yml")):
+    for specification in sorted(project.COLLECTION_DIR.glob("roles/*/meta/argument_specs.yml")):
         for entry in yaml.load(specification.read_text(), FAST_YAML_LOADER)["argument_specs"].values():
             options.update(entry.get("options", {}))
     return options
@@ -779,13 +768,15 @@ def _is_typo(name: str, option: str) -> bool:
 
 def _describe_unknown_variable(name: str) -> str:
     suggestions = difflib.get_close_matches(name, sorted(_load_options()), 1, cutoff=0.85)
-    advice = f"did you mean {suggestions[0]}?" if suggestions else "see the roles' meta/argument_specs.yml."
+    advice = (
+        f"did you mean {suggestions[0]}?" if suggestions else "`ansible-doc -t role paxos.twisted.ROLE` lists them."
+    )
     return f"unknown variable {name}; {advice}"
 
 
 def _application_problem(variables: Mapping[str, Any]) -> str:
     """Check that `cluster_application` is either built in or has a source."""
-    source = Path(variables.get("cluster_source") or REPOSITORY)
+    source = Path(variables.get("cluster_source") or project.PROJECT_DIR)
     built_in = sorted(file.parent.name for file in source.glob("paxos_twisted/apps/*/__init__.py"))
     name, has_source = variables.get("cluster_application", "bank"), variables.get("cluster_application_source")
     if not re.fullmatch(r"\w[\w-]*|\w+(\.\w+)+(?<!\.py)", str(name)):
@@ -898,7 +889,7 @@ def _stranded_problems(nodes: Mapping[str, Facts], replaced: str = "", inventori
     stranded = stranded_hosts(nodes)
     if set(stranded) <= {replaced}:  # replace.yml checks that the other nodes have a quorum before it stops this one.
         return []
-    advice = "Then follow PaxosDataFilesLost in docs/runbooks.md"
+    advice = "Then follow `paxosctl guide runbooks PaxosDataFilesLost`"
     if len(stranded) == 1 and len(nodes) > 2:
         advice = f"Then run: {playbook_command('replace.yml', inventories)} -e replace_node={stranded[0]}"
     return [
@@ -932,7 +923,7 @@ def _node_problems(
     if (configured := _get_configured_data_dir(facts)) and not _is_deployed(facts):
         problems.append(
             f"its data is in {configured}, not in {directory}; restore the previous cluster_data_root, or see "
-            "docs/deployment.md#move-the-data"
+            "`paxosctl guide deployment move-the-data`"
         )
     return problems
 
@@ -1040,7 +1031,6 @@ class FilterModule:
     def filters(self) -> dict[str, Any]:
         """Return the filters by name."""
         return {
-            "repository_path": repository_path,
             "own_hosts": own_hosts,
             "cluster_hosts": cluster_hosts,
             "with_variables": with_variables,
@@ -1062,7 +1052,6 @@ class FilterModule:
             "bind_problems": bind_problems,
             "certificate_subjects": certificate_subjects,
             "playbook_command": playbook_command,
-            "console_scripts": console_scripts,
             "change_problems": change_problems,
             "stranded_hosts": stranded_hosts,
             "space_problems": space_problems,

@@ -1,4 +1,4 @@
-"""Jinja filters that keep an outdated checkout from undoing what another operator has deployed.
+"""Jinja filters that keep an outdated controller from undoing what another operator has deployed.
 
 Ansible makes the hosts equal to the controller, so the last operator to run a playbook wins. With an old copy of the
 secrets, that reinstalls a revoked certificate. These filters compare the three things that have an order: certificates,
@@ -13,11 +13,12 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypedDict
 
+from ansible_collections.paxos.twisted.plugins.plugin_utils import project
 from cryptography import x509
 from packaging.version import Version
 
 if TYPE_CHECKING:
-    from library.paxos_facts import Facts, Source
+    from ansible_collections.paxos.twisted.plugins.modules.paxos_facts import Facts, Source
 
 BACKDATING_S = 86_400
 """The time by which our CA backdates a certificate (`CLOCK_SKEW_ALLOWANCE` in paxos_twisted/security/ca.py)."""
@@ -32,7 +33,7 @@ class Rollback(TypedDict):
 
 
 def describe_source(paths: Mapping[str, str]) -> Source:
-    """Return the version of the project's source tree, and the last commit that changed each source.
+    """Return the version of the project's source, and the last commit that changed each source.
 
     Args:
         paths: The path of `cluster_source` and, if there is one, of `cluster_application_source`, by variable.
@@ -73,17 +74,32 @@ def _compare_source(installed: Source, variable: str, path: Path) -> str:
         return ""
     if not _find_last_commit(path):
         return f"the release includes commit {commit[:8]}, but Git finds no history for {variable} ({path})"
-    if _run_git(path, "merge-base", "--is-ancestor", "--end-of-options", commit, "HEAD") is None:
+    if not _includes_commit(path, commit):
         return f"the release includes commit {commit[:8]}, which the history of {variable} ({path}) lacks"
     return ""
 
 
+def _includes_commit(path: Path, commit: str) -> bool:
+    if project.is_installation(path):
+        return commit in _list_installed_commits()
+    return _run_git(path, "merge-base", "--is-ancestor", "--end-of-options", commit, "HEAD") is not None
+
+
+def _list_installed_commits() -> list[str]:
+    """Return the wheel's own history, latest first. Git would find the repository around site-packages."""
+    return (project.find_distribution().read_text("extra_metadata/commits.txt") or "").split()
+
+
 def _read_version(directory: Path) -> str:
+    if project.is_installation(directory):
+        return project.find_distribution().version
     return str(tomllib.loads((directory / "pyproject.toml").read_text())["project"]["version"])
 
 
 def _find_last_commit(path: Path) -> str | None:
     """Return the last commit that changed a file or directory. It is empty or None unless Git tracks the path."""
+    if project.is_installation(path):
+        return next(iter(_list_installed_commits()), None)
     return _run_git(path, "log", "-1", "--no-show-signature", "--format=%H", "--", "." if path.is_dir() else path.name)
 
 

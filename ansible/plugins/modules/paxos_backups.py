@@ -13,12 +13,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypedDict
 
 from ansible.module_utils.basic import AnsibleModule
+from ansible_collections.paxos.twisted.plugins.module_utils import backup_catalog as catalog
 
 if TYPE_CHECKING:
-    from library.paxos_facts import Layout
-    from roles.backup.files.backup_job import catalog
-else:
-    from ansible.module_utils import paxos_backup_catalog as catalog
+    from ansible_collections.paxos.twisted.plugins.modules.paxos_facts import Layout
 
 DOCUMENTATION = """
 module: paxos_backups

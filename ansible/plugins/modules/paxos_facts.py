@@ -26,13 +26,12 @@ import sys
 from typing import Any, NamedTuple, TypedDict
 
 from ansible.module_utils.basic import AnsibleModule
-
-try:
-    from ansible.module_utils.paxos_identity import DataIdentity, read_data_identity
-    from ansible.module_utils.paxos_ownership import UntrustedPathError, check_not_planted, check_protected
-except ImportError:  # The module is run from the checkout, without Ansible to bundle that file.
-    from paxos_twisted.common.ownership import UntrustedPathError, check_not_planted, check_protected
-    from paxos_twisted.storage.identity import DataIdentity, read_data_identity
+from ansible_collections.paxos.twisted.plugins.module_utils.identity import DataIdentity, read_data_identity
+from ansible_collections.paxos.twisted.plugins.module_utils.ownership import (
+    UntrustedPathError,
+    check_not_planted,
+    check_protected,
+)
 
 DOCUMENTATION = """
 module: paxos_facts
@@ -877,7 +876,7 @@ def main() -> None:
     try:
         module.exit_json(changed=False, facts=inspect_host(**module.params))
     except UntrustedPathError as error:
-        module.fail_json(msg=f'{error}; choose another directory, or see "Shared hosts" in docs/security.md')
+        module.fail_json(msg=f"{error}; choose another directory, or see `paxosctl guide security shared-hosts`")
     except OSError as error:
         module.fail_json(msg=f"cannot inspect the host: {error}")
 

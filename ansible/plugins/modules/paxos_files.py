@@ -19,11 +19,7 @@ import tempfile
 from typing import Any
 
 from ansible.module_utils.basic import AnsibleModule
-
-try:
-    from ansible.module_utils.paxos_ownership import UntrustedPathError, check_not_planted
-except ImportError:  # The module is run from the checkout, without Ansible to bundle that file.
-    from paxos_twisted.common.ownership import UntrustedPathError, check_not_planted
+from ansible_collections.paxos.twisted.plugins.module_utils.ownership import UntrustedPathError, check_not_planted
 
 DOCUMENTATION = """
 module: paxos_files

@@ -1,6 +1,6 @@
 """Build the tar archive of the interpreter that all nodes and clients run, from the locked conda packages.
 
-Usage: interpreter.py LOCK_FILE MACHINE ARCHIVE
+Usage: interpreter.py MACHINE ARCHIVE [LOCK_FILE]
 
 The archive works in any directory, and a host needs only `tar` to install it. Nothing in it is run here, so any
 controller can build it for any architecture.
@@ -20,6 +20,8 @@ from typing import Final
 
 from rattler import Channel, Client, PathsJson
 from rattler.package_streaming import download_to_path, extract
+
+lazy from paxos_twisted.common.bundle import RESOURCE_DIR
 
 TOP_DIRECTORY: Final = "python"
 CACHE_TAG: Final = "cpython-315"
@@ -141,7 +143,8 @@ def build(lock_file: Path, machine: str, archive: Path) -> None:
 
 
 if __name__ == "__main__":
+    machine, archive, *lock_file = sys.argv[1:]
     try:
-        build(Path(sys.argv[1]), sys.argv[2], Path(sys.argv[3]))
+        build(Path(*lock_file) if lock_file else RESOURCE_DIR / "requirements/python.json", machine, Path(archive))
     except FetchError as error:
         sys.exit(str(error))

@@ -1,5 +1,6 @@
 """The experiment backend for an Ansible inventory, with a fault injection agent on each host."""
 
+import importlib.metadata
 import json
 import subprocess
 import sys
@@ -333,21 +334,22 @@ def prepare_hosts(inventory: Path, work_dir: Path, *, is_load_confirmed: bool = 
     Raises:
         ClusterError: The playbook could not be run or failed. Its output goes to stderr.
     """
-    playbooks = Path(paxos_twisted.__file__).parents[1] / "ansible"
-    args = ["ansible-playbook", "--inventory", str(inventory.absolute()), "failover_test.yml"]
+    # An ansible-playbook on the PATH may belong to an environment that lacks our collection.
+    args = [
+        sys.executable,
+        "-P",
+        "-m",
+        "ansible",
+        "playbook",
+        "paxos.twisted.failover_test",
+        f"--inventory={inventory}",
+    ]
     variables = {"crash_test_agents_dir": str(work_dir.absolute())}
     if is_load_confirmed:
         variables["confirm_load"] = "{{ cluster_name }}"
-    try:
-        result = subprocess.run(
-            [*args, "--extra-vars", json.dumps(variables)],
-            cwd=playbooks,
-            stdout=sys.stderr,
-            check=False,
-        )
-    except OSError as error:
-        raise ClusterError(f"cannot run ansible-playbook in {playbooks}: {error.strerror}") from error
-    if result.returncode:
+    if not any(importlib.metadata.distributions(name="ansible-core")):
+        raise ClusterError("--inventory needs Ansible; install paxos-twisted[ansible], or run `make setup` in a clone")
+    if subprocess.run([*args, "--extra-vars", json.dumps(variables)], stdout=sys.stderr, check=False).returncode:
         raise ClusterError("Ansible could not prepare the hosts")
 
 

@@ -45,7 +45,7 @@ def describe_own_archive(directory):
 def test_cluster_runs_the_locked_interpreter_and_fails_over(run, tmp_path, user):
     variables = {}
     if user == "bob":
-        run(sys.executable, "controller/interpreter.py", str(LOCK_FILE), "x86_64", str(tmp_path / "python.tar.gz"))
+        run(sys.executable, "plugins/plugin_utils/interpreter.py", "x86_64", str(tmp_path / "python.tar.gz"))
         variables = describe_own_archive(tmp_path)
     group = Group.create(run, user, tmp_path, tuple(HOSTS), **variables)
     group.play("deploy", *NO_MONITORING)

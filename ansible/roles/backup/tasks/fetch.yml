@@ -5,7 +5,7 @@
   ansible.builtin.include_tasks: find.yml
 
 - name: Copy the verified backup to the controller
-  when: inventory_hostname == (backup_verified | map(attribute='backup_found') | newest_backup).host | default('')
+  when: inventory_hostname == (backup_verified | map(attribute='backup_found') | paxos.twisted.newest_backup).host | default('')
   vars:
     backup_verified: "{{ ansible_play_hosts | map('extract', hostvars) | selectattr('backup_result.stdout', 'search', backup_restored_pattern) }}"
   block:
@@ -17,7 +17,7 @@
       changed_when: false
       delegate_to: localhost
       vars:
-        ansible_connection: paxos_controller
+        ansible_connection: paxos.twisted.paxos_controller
 
     - name: Fetch the backup
       ansible.builtin.fetch:
@@ -28,7 +28,7 @@
       changed_when: false
 
     - name: Print the path of the copy
-      ansible.builtin.debug:
+      paxos.twisted.paxos_show:
         msg: >-
-          To restore this backup: {{ 'restore.yml' | playbook_command(ansible_inventory_sources) }}
+          To restore this backup: {{ 'restore.yml' | paxos.twisted.playbook_command(ansible_inventory_sources) }}
           -e paxosnode_restore_from={{ backup_copy.dest | quote }}

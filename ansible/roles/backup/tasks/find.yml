@@ -3,7 +3,7 @@
 # running cluster. The filter newest_backup compares the results of several hosts.
 
 - name: Look for the newest backup
-  paxos_backups:
+  paxos.twisted.paxos_backups:
     name: "{{ cluster_name | string }}"
     layout: "{{ cluster_layout }}"
     directory: "{{ hostvars[inventory_hostname].backup_dir | default('') }}"

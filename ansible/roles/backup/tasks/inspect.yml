@@ -1,6 +1,6 @@
 ---
 - name: Inspect the backup jobs
-  paxos_backups:
+  paxos.twisted.paxos_backups:
     name: "{{ cluster_name | string }}"
     layout: "{{ cluster_layout }}"
     directory: "{{ hostvars[inventory_hostname].backup_dir | default('') }}"

@@ -2,7 +2,7 @@
 # The job's program and units come from this checkout.
 - name: Refuse to go backward
   ansible.builtin.import_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: preflight_rollback
   vars:
     cluster_unused_sources: [cluster_application_source, cluster_cert_dir]
@@ -14,7 +14,7 @@
 # The role's defaults refer to these, so a setting changes only if the inventory or the command line names it.
 - name: Keep the settings that are not named
   ansible.builtin.set_fact:
-    backup_unnamed: "{{ hostvars | unnamed_backup_settings(inventory_hostname, ansible_play_hosts) }}"
+    backup_unnamed: "{{ hostvars | paxos.twisted.unnamed_backup_settings(inventory_hostname, ansible_play_hosts) }}"
 
 - name: Check the retention
   ansible.builtin.fail:
@@ -43,12 +43,12 @@
 
 - name: Check the backup directory
   ansible.builtin.import_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: preflight_backups
 
 - name: Check the test load
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: check_load
   when: backup_has_load
 
@@ -57,7 +57,7 @@
 
 - name: Start the test load
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: start_load
   when: backup_has_load
 
@@ -70,7 +70,7 @@
 
 - name: Stop the test load and verify the cluster
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: stop_load
   vars:
     cluster_skipped_ids: "{{ cluster_inventory_nodes | map(attribute='id') }}" # a backup needs no particular node

@@ -2,7 +2,7 @@
 # Stop taking and verifying backups on this host. The backups stay.
 
 - name: Stop and disable the timers
-  paxos_service:
+  paxos.twisted.paxos_service:
     layout: "{{ cluster_layout }}"
     name: "{{ backup_timers }}"
     enabled: false
@@ -17,8 +17,8 @@
   when: backup_uses_cron and 'crontab' in cluster_machine.facts.commands
 
 - name: Remove the jobs' units and metrics
-  paxos_files:
-    files: "{{ (backup_unit_paths + (backup_metric_paths if backup_metrics_dir else [])) | absent_files }}"
+  paxos.twisted.paxos_files:
+    files: "{{ (backup_unit_paths + (backup_metric_paths if backup_metrics_dir else [])) | paxos.twisted.absent_files }}"
   vars:
     backup_unit_paths: "{{ [cluster_layout.unit_dir] | product(backup_units + backup_timers) | map('path_join') }}"
     backup_metric_paths: ["{{ backup_metrics_dir }}/paxos_backup.prom", "{{ backup_metrics_dir }}/paxos_backup_verify.prom"]

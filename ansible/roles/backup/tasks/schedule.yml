@@ -1,30 +1,32 @@
 ---
 - name: Install the ownership check
-  paxos_files:
-    files: ["{{ cluster_machine.facts | owner_check_file }}"]
+  paxos.twisted.paxos_files:
+    files: ["{{ cluster_machine.facts | paxos.twisted.owner_check_file }}"]
 
 - name: Check that no other user controls the job's directories
   ansible.builtin.command:
-    argv: "{{ backup_service | combine({'argv': backup_service.argv + backup_argv}) | owner_check(cluster_machine.facts) }}"
+    argv: "{{ backup_service | combine({'argv': backup_service.argv + backup_argv}) | paxos.twisted.owner_check(cluster_machine.facts) }}"
   changed_when: false
 
 # The package comes first, because a timer may start the script at any moment.
 - name: Write the job's program, service and timer
-  paxos_files:
-    files: "{{ backup_package_dir | list_files('*.py') | copy_files(backup_package_dir, cluster_layout.client_dir ~ '/backup_job') + backup_files }}"
+  paxos.twisted.paxos_files:
+    files: >-
+      {{ backup_package_dir | paxos.twisted.list_files('*.py')
+         | paxos.twisted.copy_files(backup_package_dir, cluster_layout.client_dir ~ '/backup_job') + backup_files }}
   vars:
     backup_files:
       - path: "{{ backup_service.argv[0] }}"
         content: "{{ lookup('ansible.builtin.file', backup_job.name, rstrip=false) }}"
         mode: "0755"
-      - "{{ backup_service | unit_file(cluster_machine.facts) }}"
+      - "{{ backup_service | paxos.twisted.unit_file(cluster_machine.facts) }}"
       - path: "{{ cluster_layout.unit_dir }}/{{ backup_timer }}"
         content: "{{ lookup('ansible.builtin.template', 'job.timer.j2') }}"
         validate: "{{ '' if backup_uses_cron else 'systemd-analyze calendar ' ~ backup_job.calendar | quote }}"
   register: backup_written
 
 - name: Start and enable the timer
-  paxos_service:
+  paxos.twisted.paxos_service:
     layout: "{{ cluster_layout }}"
     name: "{{ backup_timer }}"
     enabled: true
@@ -53,6 +55,7 @@
   vars:
     backup_summary: >-
       {{ inventory_hostname }} keeps backups in {{ backup_dir }}. Retention: {{ backup_retention_count }}. Schedule: {{ backup_runs or 'none' }}.
-    backup_changed: "{{ backup_state.installed | backup_changes({'dir': backup_dir, 'schedule': backup_runs, 'retention_count': backup_retention_count}) }}"
+    backup_changed: >-
+      {{ backup_state.installed | paxos.twisted.backup_changes({'dir': backup_dir, 'schedule': backup_runs, 'retention_count': backup_retention_count}) }}
   changed_when: backup_changed | length > 0
   when: not backup_verifies

@@ -17,7 +17,7 @@
     backup_unknown: >-
       {{ (groups.get('clients', []) + groups['paxosnodes']) | unique | map('extract', hostvars)
          | rejectattr('cluster_machine.facts', 'defined') | map(attribute='inventory_hostname') }}
-    backup_candidates: "{{ backup_hosts or groups | choose_backup_hosts(backup_with_job, backup_unknown) }}"
+    backup_candidates: "{{ backup_hosts or groups | paxos.twisted.choose_backup_hosts(backup_with_job, backup_unknown) }}"
     # A host without the job has no backups to verify, unless no host has it.
     backup_wanted: >-
       {{ backup_candidates | reject('in', backup_inspected | difference(backup_with_job)) if backup_verifies and backup_with_job
@@ -41,7 +41,7 @@
       {% set machine = hostvars[host].cluster_machine | default({}) %}
       - {{ host }}: {{ 'it is excluded by --limit, or has failed' if host not in ansible_play_hosts
                        else 'the cluster is not deployed there; run deploy.yml' if machine.facts is defined
-                       else machine.msg | unreachable_reason }}
+                       else machine.msg | paxos.twisted.unreachable_reason }}
       {% endfor %}
   block:
     - name: Require a backup host
@@ -52,7 +52,7 @@
       when: backup_available | length == 0
 
     - name: Warn about the backup hosts that are left out
-      ansible.builtin.debug:
+      paxos.twisted.paxos_show:
         msg: |-
           WARNING: These backup hosts are left out, and keep the settings that they have. Repeat this command when they are back.
           {{ backup_absences }}

@@ -1,4 +1,4 @@
 ---
 - name: Copy the operator's certificates and private key
-  paxos_files:
+  paxos.twisted.paxos_files:
     files: "{{ bankclient_certificate_files }}"

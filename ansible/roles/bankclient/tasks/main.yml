@@ -1,12 +1,12 @@
 ---
 - name: Prepare the certificates, unless the preflight checks have
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: secrets
   when: cluster_secrets is not defined
 
 - name: Install the client configuration and the operator certificate
-  paxos_files:
+  paxos.twisted.paxos_files:
     files: >-
       {{ bankclient_directories + bankclient_certificate_files + bankclient_files
          + (bankclient_default_files if cluster_machine.facts.is_default else []) }}
@@ -15,7 +15,7 @@
       - {path: "{{ cluster_layout.client_dir }}", state: directory}
       - {path: "{{ cluster_client_certs }}", state: directory}
     bankclient_files:
-      - "{{ cluster_layout.client_dir | deployment_record(cluster_host.base_port) }}"
+      - "{{ cluster_layout.client_dir | paxos.twisted.deployment_record(cluster_host.base_port) }}"
       - path: "{{ cluster_client_config }}"
         content: |
           {{ cluster_config_content | trim }}

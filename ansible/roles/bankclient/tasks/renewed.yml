@@ -1,9 +1,9 @@
 ---
 - name: Say where the services' certificates are
-  ansible.builtin.debug:
+  paxos.twisted.paxos_show:
     msg: "{{ bankclient_services_text }}"
   vars:
-    bankclient_services_text: "{{ lookup('ansible.builtin.template', cluster_repository ~ '/ansible/roles/cluster/templates/services.txt.j2') | trim }}"
+    bankclient_services_text: "{{ lookup('ansible.builtin.template', cluster_role_dir ~ '/templates/services.txt.j2') | trim }}"
   when: cluster_secrets.services | default([]) + cluster_secrets.unlisted | default([]) != []
   run_once: true
 

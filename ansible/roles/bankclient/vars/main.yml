@@ -6,7 +6,7 @@ bankclient_probe_commands:
   chat: [rooms]
   auction: [auctions]
 bankclient_certificate_files: >-
-  {{ (cluster_trust + ['operator.crt']) | copy_files(cluster_secrets.path, cluster_client_certs, owner=bankclient_user, mode='0444')
-     + ['operator.key'] | copy_files(cluster_secrets.path, cluster_client_certs, owner=bankclient_user, mode='0400')
-     + [cluster_client_certs] | product(cluster_obsolete_trust) | map('path_join') | absent_files
+  {{ (cluster_trust + ['operator.crt']) | paxos.twisted.copy_files(cluster_secrets.path, cluster_client_certs, owner=bankclient_user, mode='0444')
+     + ['operator.key'] | paxos.twisted.copy_files(cluster_secrets.path, cluster_client_certs, owner=bankclient_user, mode='0400')
+     + [cluster_client_certs] | product(cluster_obsolete_trust) | map('path_join') | paxos.twisted.absent_files
      if cluster_security == 'tls' else [] }}

@@ -16,11 +16,12 @@ cluster_base_port: auto
 cluster_tunnel_port: "{{ 15000 | random(start=10000, step=20, seed=cluster_name ~ cluster_host.base_port) }}"
 cluster_monitoring_loopback: false
 cluster_security: tls
-cluster_cert_dir: "{{ cluster_repository }}/ansible/.secrets/{{ inventory_dir | basename }}-{{ cluster_name }}"
+cluster_deployment_dir: ""
+cluster_cert_dir: "{{ cluster_deployment.secrets }}"
 cluster_services: []
-cluster_source: "{{ cluster_repository }}"
+cluster_source: "{{ cluster_project_dir }}"
 cluster_extra_wheels: []
-cluster_build_dir: "{{ cluster_repository }}/ansible/.build"
+cluster_build_dir: "{{ 'cache' | paxos.twisted.project_path }}"
 cluster_install_dir: ""
 cluster_user_root: ~/.local/state/paxos-twisted
 cluster_data_root: ""

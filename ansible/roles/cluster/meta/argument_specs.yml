@@ -16,7 +16,7 @@ argument_specs:
       cluster_application_source:
         type: str
         description: >-
-          Path of a custom application on the controller, relative to the playbook: a Python file, a package directory, a
+          Path of a custom application on the controller: a Python file, a package directory, a
           project directory with a pyproject.toml, or a wheel. The dependencies that a project or wheel declares are downloaded.
       cluster_engine:
         type: str
@@ -25,25 +25,25 @@ argument_specs:
       cluster_profile:
         type: str
         choices: [default, lab]
-        description: Preset that provides the defaults for alpha, leader election and the read mode. See docs/configuration.md.
+        description: Preset that provides the defaults for alpha, leader election and the read mode. See `paxosctl guide configuration`.
       cluster_alpha:
         type: int
         description: Maximum number of slots in flight beyond the decided prefix. The default depends on the profile.
       cluster_failure_detector:
         type: dict
-        description: Failure detector settings (heartbeat_interval, timeout, timeout_increment). See docs/configuration.md.
+        description: Failure detector settings (heartbeat_interval, timeout, timeout_increment). See `paxosctl guide configuration`.
       cluster_timeouts:
         type: dict
-        description: Timeouts (phase1, phase2, catch_up, disk_slow). See docs/configuration.md.
+        description: Timeouts (phase1, phase2, catch_up, disk_slow). See `paxosctl guide configuration`.
       cluster_multipaxos:
         type: dict
-        description: Multi-Paxos settings (thrifty). See docs/configuration.md.
+        description: Multi-Paxos settings (thrifty). See `paxosctl guide configuration`.
       cluster_epaxos:
         type: dict
-        description: EPaxos settings (thrifty, retransmit_timeout, recovery_timeout, execution_stall_timeout). See docs/configuration.md.
+        description: EPaxos settings (thrifty, retransmit_timeout, recovery_timeout, execution_stall_timeout). See `paxosctl guide configuration`.
       cluster_primary_backup:
         type: dict
-        description: Primary-backup settings (mode). See docs/configuration.md.
+        description: Primary-backup settings (mode). See `paxosctl guide configuration`.
       cluster_snapshot_interval_slots:
         type: int
         description: Number of slots between snapshots.
@@ -97,6 +97,12 @@ argument_specs:
         description: >-
           Host names and IP addresses that node certificates list besides the node's address, such as that of a load balancer.
           etcd clients verify them.
+      cluster_deployment_dir:
+        type: path
+        description: >-
+          Directory on the controller for the deployment's secrets/, backups/ and reports/, which you must keep out of Git. A relative
+          path starts in the inventory's directory, and those of this role's other variables start here. The default is .paxos beside the
+          inventory. An inventory in a clone uses that clone's ansible/.secrets, backups and reports.
       cluster_cert_dir:
         type: path
         description: >-
@@ -110,7 +116,7 @@ argument_specs:
           entry that is only a name leaves the permissions to paxosctl. Removing an entry deletes nothing.
       cluster_source:
         type: path
-        description: Source tree to build the release from. The default is the repository that contains this role.
+        description: Source tree to build the release from. By default, the installed package or the clone that has this role is deployed.
       cluster_extra_wheels:
         type: list
         elements: path
@@ -130,7 +136,7 @@ argument_specs:
         type: path
         description: >-
           Directory on the hosts in which the cluster creates its data directories. The default is /var/lib with root, and the
-          cluster's private directory otherwise. The host must not clean it. To change it later, see docs/deployment.md.
+          cluster's private directory otherwise. The host must not clean it. To change it later, see `paxosctl guide deployment`.
       cluster_trusted_accounts:
         type: list
         elements: str

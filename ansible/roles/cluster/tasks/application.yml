@@ -4,7 +4,7 @@
   ansible.builtin.command:
     argv:
       - "{{ ansible_playbook_python }}"
-      - "{{ cluster_repository }}/ansible/roles/cluster/files/build_application.py"
+      - "{{ cluster_role_dir }}/files/build_application.py"
       - "{{ cluster_application }}"
       - "{{ cluster_application_path }}"
       - "{{ cluster_cache_dir }}"
@@ -14,5 +14,5 @@
   run_once: true
   delegate_to: localhost
   vars:
-    ansible_connection: paxos_controller
+    ansible_connection: paxos.twisted.paxos_controller
   when: cluster_application_source | length > 0

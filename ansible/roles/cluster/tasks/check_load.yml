@@ -15,7 +15,7 @@
     - name: Ask the nodes whether the cluster is empty
       ansible.builtin.command:
         argv: ["{{ cluster_bin }}/python", -I, "-", "{{ cluster_client_config if cluster_machine.facts.client_config else cluster_node_config }}"]
-        stdin: "{{ lookup('ansible.builtin.file', cluster_repository ~ '/paxos_twisted/admin/occupancy.py') }}"
+        stdin: "{{ lookup('ansible.builtin.file', cluster_project_dir ~ '/paxos_twisted/admin/occupancy.py') }}"
       register: cluster_occupancy
       changed_when: false
       failed_when: false

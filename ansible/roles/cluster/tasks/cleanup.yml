@@ -4,5 +4,5 @@
   ansible.builtin.shell:
     # Without .complete, a half-removed directory is installed again if it is needed.
     cmd: rm -f {{ item | quote }}/.complete && rm -rf {{ item | quote }}
-  loop: "{{ cluster_machine.facts | obsolete_programs(cluster_release.release, cluster_python.directory) }}"
+  loop: "{{ cluster_machine.facts | paxos.twisted.obsolete_programs(cluster_release.release, cluster_python.directory) }}"
   changed_when: true

@@ -7,11 +7,11 @@
   check_mode: false
   delegate_to: localhost
   vars:
-    ansible_connection: paxos_controller
+    ansible_connection: paxos.twisted.paxos_controller
   run_once: true
 
 - name: Install daemonctl
-  paxos_files:
+  paxos.twisted.paxos_files:
     files:
       - {path: "{{ cluster_layout.base_dir }}", state: directory}
       - path: "{{ cluster_layout.base_dir }}/daemonctl"

@@ -3,9 +3,9 @@
 # task's result.
 
 - name: Inspect the host
-  paxos_facts:
+  paxos.twisted.paxos_facts:
     name: "{{ cluster_name | string }}"
-    address: "{{ (hostvars | cluster_hosts([inventory_hostname]))[inventory_hostname].address }}"
+    address: "{{ (hostvars | paxos.twisted.cluster_hosts([inventory_hostname]))[inventory_hostname].address }}"
     # A replacement must not take over the directory of its predecessor, which a shared file system may show.
     node_id: "{{ '' if inventory_hostname == replace_node | default('') else hostvars[inventory_hostname].paxosnode_id | default('') | string }}"
     install_dir: "{{ cluster_install_dir }}"
@@ -27,4 +27,4 @@
 - name: Record the cluster's paths and ports
   ansible.builtin.set_fact:
     cluster_layout: "{{ cluster_machine.facts.layout | default({}) }}"
-    cluster_inventory_hosts: "{{ hostvars | cluster_hosts(groups | own_hosts) }}"
+    cluster_inventory_hosts: "{{ hostvars | paxos.twisted.cluster_hosts(groups | paxos.twisted.own_hosts) }}"

@@ -16,7 +16,7 @@
   check_mode: false
   delegate_to: localhost
   vars:
-    ansible_connection: paxos_controller
+    ansible_connection: paxos.twisted.paxos_controller
   block:
     - name: Record which archive the host needs
       ansible.builtin.set_fact:
@@ -48,7 +48,8 @@
         - name: Fetch and verify the archive
           ansible.builtin.get_url:
             url: >-
-              {{ cluster_archive.source if '://' in cluster_archive.source else 'file://' ~ [playbook_dir, cluster_archive.source | expanduser] | path_join }}
+              {{ cluster_archive.source if '://' in cluster_archive.source
+                 else 'file://' ~ [cluster_base_dir, cluster_archive.source | expanduser] | path_join }}
             checksum: "{{ 'sha256:' ~ cluster_digests[0] if cluster_digests else cluster_archive.checksum }}"
             dest: "{{ cluster_archive_file }}"
             mode: "0644"

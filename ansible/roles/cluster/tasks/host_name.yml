@@ -3,7 +3,7 @@
 # their data, or else by this address. Every host has the loopback address, so that identifies none.
 
 - name: Record the host's address
-  paxos_files:
+  paxos.twisted.paxos_files:
     files:
       - {path: "{{ cluster_layout.base_dir }}", state: directory}
       - {path: "{{ cluster_layout.base_dir }}/address", content: "{{ cluster_machine.facts.address.text }}"}
@@ -21,7 +21,7 @@
 
     # The roles start the services, but only backup.yml would start these.
     - name: Start the backup timers
-      paxos_service:
+      paxos.twisted.paxos_service:
         layout: "{{ cluster_layout }}"
         name: "{{ cluster_machine.facts.misnamed_units | select('search', 'timer$') | map('basename') }}"
         state: started

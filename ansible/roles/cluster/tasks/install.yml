@@ -1,6 +1,6 @@
 ---
 - name: Create the installation directory
-  paxos_files:
+  paxos.twisted.paxos_files:
     files: [{path: "{{ cluster_home }}", state: directory}]
 
 - name: Install the wheels

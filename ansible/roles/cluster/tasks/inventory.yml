@@ -10,22 +10,22 @@
       - {{ problem }}
       {% endfor %}
   vars:
-    cluster_checked_hosts: "{{ cluster_inventory_hosts | with_variables(hostvars) }}"
+    cluster_checked_hosts: "{{ cluster_inventory_hosts | paxos.twisted.with_variables(hostvars) }}"
     cluster_problems: >-
-      {{ ansible_inventory_sources | select('string') | inventory_text_problems(cluster_checked_hosts | variable_names)
-         + cluster_checked_hosts | inventory_problems(groups) }}
+      {{ ansible_inventory_sources | select('string') | paxos.twisted.inventory_text_problems(cluster_checked_hosts | paxos.twisted.variable_names)
+         + cluster_checked_hosts | paxos.twisted.inventory_problems(groups) }}
   when: cluster_inventory_checked is not defined and cluster_problems | length > 0
   run_once: true
 
 - name: Name the variables that have no effect
-  ansible.builtin.debug:
+  paxos.twisted.paxos_show:
     msg: |-
       WARNING: These playbooks ignore some variables. If those belong to other roles, list them in cluster_foreign_variables.
       {% for warning in cluster_warnings %}
       - {{ warning }}
       {% endfor %}
   vars:
-    cluster_warnings: "{{ hostvars | inventory_warnings(groups | own_hosts) }}"
+    cluster_warnings: "{{ hostvars | paxos.twisted.inventory_warnings(groups | paxos.twisted.own_hosts) }}"
   when: cluster_inventory_checked is not defined and cluster_warnings | length > 0
   register: cluster_inventory_checked
   run_once: true

@@ -2,7 +2,7 @@
 # Refuse to start keeping backups in a directory that the host cleans. The backup role provides backup_dir.
 
 - name: Inspect the backup directory
-  paxos_facts:
+  paxos.twisted.paxos_facts:
     name: "{{ cluster_name | string }}"
     user_root: "{{ cluster_user_root }}"
     trusted_accounts: "{{ cluster_machine.facts.trusted_accounts }}"

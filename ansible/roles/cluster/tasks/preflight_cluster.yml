@@ -11,7 +11,7 @@
   ansible.builtin.fail:
     msg: >-
       paxosnode_restore_from is set, but only restore.yml restores a backup. No changes were made. Remove the variable, or run:
-      {{ 'restore.yml' | playbook_command(ansible_inventory_sources) }} -e paxosnode_restore_from={{ paxosnode_restore_from | quote }}
+      {{ 'restore.yml' | paxos.twisted.playbook_command(ansible_inventory_sources) }} -e paxosnode_restore_from={{ paxosnode_restore_from | quote }}
   when: paxosnode_restore_from | default('') | length > 0 and not cluster_is_restoring
   run_once: true
 
@@ -26,10 +26,13 @@
     cluster_with_data: "{{ cluster_found | dict2items | selectattr('value.data.has_log') }}"
     cluster_configs: "{{ dict(cluster_with_data | map(attribute='key') | zip(cluster_with_data | map(attribute='value.config'))) }}"
     cluster_problems: >-
-      {{ cluster_config_content | change_problems(cluster_configs, cluster_is_restoring or deploy_stop_all | default(false) | bool, cluster_new_ids)
+      {{ cluster_config_content
+         | paxos.twisted.change_problems(cluster_configs, cluster_is_restoring or deploy_stop_all | default(false) | bool, cluster_new_ids)
          + ([] if cluster_is_restoring
-            else cluster_found | start_problems(paxosnode_init_hosts | default([]), cluster_ids, replace_node | default(''), ansible_inventory_sources)
-                 + cluster_machines | bootstrap_problems(ansible_play_hosts, cluster_name | string, cluster_deployment_record, ansible_inventory_sources)) }}
+            else cluster_found
+               | paxos.twisted.start_problems(paxosnode_init_hosts | default([]), cluster_ids, replace_node | default(''), ansible_inventory_sources)
+                 + cluster_machines
+                    | paxos.twisted.bootstrap_problems(ansible_play_hosts, cluster_name | string, cluster_deployment_record, ansible_inventory_sources)) }}
     cluster_ids: "{{ cluster_inventory_nodes | items2dict(key_name='host', value_name='id') }}"
   when: cluster_problems | length > 0
   run_once: true
@@ -39,7 +42,7 @@
     msg: >-
       The inventory's nodes differ from the deployed ones. A membership change needs all hosts, but
       {{ cluster_plan.skipped.items() | map('join', ' ') | join('; ') }}. No changes were made.
-  when: cluster_plan.is_partial and cluster_found | changes_members(cluster_config_content)
+  when: cluster_plan.is_partial and cluster_found | paxos.twisted.changes_members(cluster_config_content)
   run_once: true
 
 - name: Check that the nodes trust the controller's CA

@@ -1,6 +1,9 @@
 ---
-# The defaults are in the checkout, but these variables may name a predictable path in a public directory, such as /tmp.
-- name: Check the owners of the controller's directories
+- name: Check which copy of the project is in use
+  ansible.builtin.import_tasks: preflight_copy.yml
+
+# These variables may name a predictable path in a public directory, such as /tmp.
+- name: Check the controller's directories
   ansible.builtin.fail:
     msg: "On the controller, {{ cluster_problems | first }}; choose another path. No changes were made."
   vars:
@@ -8,6 +11,7 @@
     cluster_outputs:
       - "{{ cluster_cert_dir }}"
       - "{{ cluster_build_dir }}"
+      - "{{ cluster_deployment.reports }}"
       - "{{ [cluster_cwd, backup_fetch_dir | expanduser] | path_join if backup_fetch_dir | default('') else '' }}"
       - "{{ collect_to | default('') }}"
       - "{{ [cluster_cwd, crash_test_report_dir | expanduser] | path_join if crash_test_report_dir | default('') else '' }}"
@@ -22,15 +26,32 @@
       - "{{ prometheus_source_dir | default('') }}"
       - "{{ prometheus_alertmanager_config if prometheus_alertmanager_config | default(none) is string else '' }}"
     cluster_problems: >-
-      {{ cluster_inputs | flatten | planted_path_problems(playbook_dir)
-         or cluster_outputs | planted_path_problems(playbook_dir, claim=not ansible_check_mode) }}
+      {{ cluster_outputs | paxos.twisted.installed_path_problems(cluster_base_dir)
+         or cluster_inputs | flatten | paxos.twisted.planted_path_problems(cluster_base_dir)
+         or cluster_outputs | paxos.twisted.planted_path_problems(cluster_base_dir, claim=not ansible_check_mode) }}
   when: cluster_problems | length > 0
   run_once: true
 
 - name: Check that cluster_source is a source tree
   ansible.builtin.fail:
     msg: >-
-      cluster_source is {{ cluster_source_dir | normpath }}, which has no pyproject.toml. A relative path starts in {{ playbook_dir }}.
+      cluster_source is {{ cluster_source_dir | normpath }}, which has no pyproject.toml. A relative path starts in {{ cluster_base_dir }}.
       No changes were made.
-  when: (cluster_source_dir ~ '/pyproject.toml') is not file
+  when: not cluster_builds_source and cluster_source_dir != cluster_project_dir
+  run_once: true
+
+- name: Prepare the deployment's directory
+  ansible.builtin.import_tasks: hide_files.yml
+
+- name: Point out files that are still in the clone
+  paxos.twisted.paxos_show:
+    msg: |-
+      WARNING: The clone still holds files of this deployment, which `git clean` would delete. Move them to the inventory:
+      {% for move in cluster_moves %}
+      {{ move }}
+      {% endfor %}
+  vars:
+    cluster_moves: "{{ cluster_deployment.moves | dict2items | selectattr('key', 'in', cluster_used_dirs) | map(attribute='value') }}"
+    cluster_used_dirs: ["{{ cluster_secrets_dir }}", "{{ backup_fetch_dir | default(cluster_deployment.backups) }}"]
+  when: cluster_moves | length > 0
   run_once: true

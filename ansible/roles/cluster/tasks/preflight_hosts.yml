@@ -4,7 +4,7 @@
 
 - name: Decide which hosts to leave out
   ansible.builtin.set_fact:
-    cluster_plan: "{{ hostvars | plan_deployment(groups, preflight_may_be_partial | default(false)) }}"
+    cluster_plan: "{{ hostvars | paxos.twisted.plan_deployment(groups, preflight_may_be_partial | default(false)) }}"
   run_once: true
 
 - name: Run host preflight checks
@@ -22,7 +22,7 @@
     cluster_results: "{{ dict(cluster_checked | zip(cluster_checked | map('extract', hostvars, 'cluster_machine'))) }}"
     cluster_problems: >-
       {{ cluster_plan.problems
-         + cluster_results | machine_problems(cluster_inventory_hosts, groups,
+         + cluster_results | paxos.twisted.machine_problems(cluster_inventory_hosts, groups,
                                               cluster_allow_network_storage | bool, cluster_allow_temporary_storage | bool,
                                               starts_nodes=cluster_starts_nodes) }}
     cluster_starts_nodes: >-
@@ -37,7 +37,7 @@
   run_once: true
 
 - name: Name the hosts that are left out
-  ansible.builtin.debug:
+  paxos.twisted.paxos_show:
     msg: |-
       {% for host, reason in cluster_plan.skipped.items() %}
       {{ host }} {{ reason }}

@@ -20,10 +20,10 @@
   run_once: true
   delegate_to: localhost
   vars:
-    ansible_connection: paxos_controller
+    ansible_connection: paxos.twisted.paxos_controller
     cluster_builtin_application: "{{ 'bank' if cluster_client[0] == 'paxosclient' and cluster_application != 'etcd' else cluster_application }}"
   # Another release may reject a setting that has not changed.
-  when: cluster_machine.facts.config != cluster_config_content or cluster_machine.facts.programs.source != cluster_sources | describe_source
+  when: cluster_machine.facts.config != cluster_config_content or cluster_machine.facts.programs.source != cluster_sources | paxos.twisted.describe_source
 
 - name: Check the network
   ansible.builtin.import_tasks: preflight_network.yml

@@ -6,24 +6,24 @@
 
 - name: Plan the test of the connections
   ansible.builtin.set_fact:
-    cluster_connections: "{{ cluster_machines | plan_connections(cluster_inventory_hosts, groups, cluster_deploys_monitoring) }}"
+    cluster_connections: "{{ cluster_machines | paxos.twisted.plan_connections(cluster_inventory_hosts, groups, cluster_deploys_monitoring) }}"
   run_once: true
 
 - name: Open the ports of the services that are not running
-  paxos_ports:
+  paxos.twisted.paxos_ports:
     listen: "{{ cluster_connections[inventory_hostname].listen }}"
     ips: "{{ cluster_machine.facts.address.local_ips }}"
   register: cluster_stand_in
   when: cluster_connections[inventory_hostname].listen | length > 0
 
 - name: Connect to the other hosts
-  paxos_ports:
+  paxos.twisted.paxos_ports:
     connect: "{{ cluster_connections[inventory_hostname].connect }}"
   register: cluster_probe
   when: cluster_connections[inventory_hostname].connect | length > 0
 
 - name: Close the ports again
-  paxos_ports:
+  paxos.twisted.paxos_ports:
     stop: "{{ cluster_stand_in.name }}"
   when: cluster_stand_in.name is defined
 
@@ -51,6 +51,6 @@
     cluster_failures: "{{ dict(ansible_play_hosts | zip(cluster_probes | map(attribute='failures', default=[]))) }}"
     cluster_processes: "{{ ansible_play_hosts | map('extract', hostvars, 'cluster_node_process') }}"
     cluster_is_running: "{{ dict(ansible_play_hosts | zip(cluster_processes | map(attribute='stat.exists', default=true))) }}"
-    cluster_problems: "{{ cluster_failures | connection_problems(cluster_is_running) }}"
+    cluster_problems: "{{ cluster_failures | paxos.twisted.connection_problems(cluster_is_running) }}"
   when: cluster_problems | length > 0
   run_once: true

@@ -12,7 +12,7 @@
       - {{ host }}: {{ hostvars[host].cluster_machine.facts.obsolete_dir }} has no deployment.json
       {% endfor %}
       If the cluster is someone else's, choose another cluster_name.
-      Otherwise, migrate it with a backup; see docs/operations.md#migrate-from-040.
+      Otherwise, migrate it with a backup; see `paxosctl guide operations migrate-from-040`.
   vars:
     cluster_obsolete_hosts: >-
       {{ ansible_play_hosts | map('extract', hostvars) | selectattr('cluster_machine.facts', 'defined')
@@ -27,6 +27,9 @@
       {% for problem in cluster_problems %}
       - {{ problem }}
       {% endfor %}
+      {% if 'cluster_cert_dir' in cluster_problems | join %}
+      cluster_cert_dir is {{ cluster_secrets_dir }}
+      {% endif %}
   vars:
     cluster_results: "{{ dict(ansible_play_hosts | zip(ansible_play_hosts | map('extract', hostvars, 'cluster_machine'))) }}"
     cluster_accepted: >-
@@ -36,8 +39,8 @@
       {{ cluster_inventory_nodes | items2dict(key_name='host', value_name='id')
          if preflight_strict | default(true) | bool and not preflight_sets_data_aside | default(false) | bool else {} }}
     cluster_problems: >-
-      {{ cluster_results | ownership_problems(cluster_name | string, cluster_accepted)
-         + hostvars | collect_facts(ansible_play_hosts)
-           | identity_problems(cluster_name | string, cluster_expected_ids, [replace_node | default('')]) }}
+      {{ cluster_results | paxos.twisted.ownership_problems(cluster_name | string, cluster_accepted)
+         + hostvars | paxos.twisted.collect_facts(ansible_play_hosts)
+           | paxos.twisted.identity_problems(cluster_name | string, cluster_expected_ids, [replace_node | default('')]) }}
   when: cluster_problems | length > 0
   run_once: true

@@ -7,7 +7,7 @@
   when: cluster_machine.facts.packages[cluster_packaged_service].state | default('installed') in ['unknown', 'too old'] and not ansible_check_mode
   block:
     - name: Update the package lists
-      paxos_apt:
+      paxos.twisted.paxos_apt:
         update_cache: true
       changed_when: false
 

@@ -9,7 +9,7 @@
   ansible.builtin.fail:
     msg: "{{ inventory_hostname }}: {{ cluster_port_problems | first }}. No changes were made."
   vars:
-    cluster_port_problems: "{{ cluster_machine.facts | port_problems([cluster_archive.port]) }}"
+    cluster_port_problems: "{{ cluster_machine.facts | paxos.twisted.port_problems([cluster_archive.port]) }}"
   when: cluster_port_problems | length > 0
 
 - name: Check the binary of {{ cluster_archive.name }}
@@ -37,11 +37,12 @@
 
     - name: Add up the sizes of the host's archives
       ansible.builtin.set_fact:
-        cluster_archive_sizes: "{{ cluster_archive_sizes | default({}) | combine({cluster_archive.name: cluster_archive_file | installation_mb}) }}"
+        cluster_archive_sizes: >-
+          {{ cluster_archive_sizes | default({}) | combine({cluster_archive.name: cluster_archive_file | paxos.twisted.installation_mb}) }}
 
     - name: Check the space for {{ cluster_archive.name }}
       ansible.builtin.fail:
         msg: "{{ inventory_hostname }}: {{ cluster_space_problems | first }}. No changes were made."
       vars:
-        cluster_space_problems: "{{ cluster_machine.facts | space_problems(ansible_play_hosts | length, cluster_archive_sizes.values() | sum) }}"
+        cluster_space_problems: "{{ cluster_machine.facts | paxos.twisted.space_problems(ansible_play_hosts | length, cluster_archive_sizes.values() | sum) }}"
       when: cluster_space_problems | length > 0

@@ -17,8 +17,8 @@
     # Unlike a filter, the lookup decrypts.
     cluster_public_texts: "{{ dict(cluster_public_files | map('basename') | zip(query('ansible.builtin.file', *cluster_public_files))) }}"
     cluster_rollbacks: >-
-      {{ (cluster_machines | certificate_rollbacks(cluster_public_texts, cluster_authorities) if cluster_compares_certificates else [])
-         + cluster_machines | release_rollbacks(cluster_compared_sources) }}
+      {{ (cluster_machines | paxos.twisted.certificate_rollbacks(cluster_public_texts, cluster_authorities) if cluster_compares_certificates else [])
+         + cluster_machines | paxos.twisted.release_rollbacks(cluster_compared_sources) }}
     cluster_compares_certificates: "{{ cluster_security == 'tls' and 'cluster_cert_dir' not in cluster_unused_sources | default([]) }}"
     cluster_compared_sources: >-
       {{ cluster_sources | dict2items | rejectattr('key', 'in', cluster_unused_sources | default([]) + upgrade_named_sources | default([])) | items2dict }}

@@ -6,10 +6,10 @@
     argv:
       - "{{ ansible_playbook_python }}"
       - -P
-      - "{{ cluster_repository }}/ansible/controller/interpreter.py"
-      - "{{ cluster_python_lock }}"
+      - "{{ cluster_collection_dir }}/plugins/plugin_utils/interpreter.py"
       - "{{ item.machine }}"
       - "{{ item.file }}"
+      - "{{ cluster_python_lock }}"
   loop: "{{ ansible_play_hosts | map('extract', hostvars, 'cluster_python') | selectattr('is_locked') | unique(attribute='file') }}"
   loop_control:
     label: "{{ item.machine }}"
@@ -21,14 +21,14 @@
   run_once: true
   delegate_to: localhost
   vars:
-    ansible_connection: paxos_controller
+    ansible_connection: paxos.twisted.paxos_controller
 
 - name: Explain how to do without the channel
   ansible.builtin.fail:
     msg: >-
       The controller cannot fetch Python from conda-forge: {{ cluster_errors | first | regex_search('.*$') }}.
-      {{ 'Run `make setup`, and use the Ansible in .venv.' if 'ModuleNotFoundError' in cluster_errors | first
-         else 'If it needs a proxy, export https_proxy. Otherwise, see docs/deployment.md#the-interpreter.' }}
+      {{ 'Install paxos-twisted[ansible] beside Ansible; in a clone, run `make setup`.' if 'ModuleNotFoundError' in cluster_errors | first
+         else 'If it needs a proxy, export https_proxy. Otherwise, see `paxosctl guide deployment the-interpreter`.' }}
       No changes were made.
   vars:
     cluster_errors: "{{ cluster_python_built.results | selectattr('rc', 'defined') | selectattr('rc') | map(attribute='stderr') }}"

@@ -7,4 +7,4 @@
     msg: >-
       {{ cluster_python_archive }} has no TOP/bin/python{{ cluster_python_version }}, where TOP is its only top-level directory. Remove
       cluster_python_archive from the inventory to use the locked interpreter. No changes were made.
-  when: not cluster_archive_file | has_archived_file('bin/python' ~ cluster_python_version)
+  when: not cluster_archive_file | paxos.twisted.has_archived_file('bin/python' ~ cluster_python_version)

@@ -2,7 +2,7 @@
 # Delete the secrets that the playbooks have created, unless cluster_keeps_secrets is set. The result is in cluster_retired_secrets.
 
 - name: Tidy the controller's secrets
-  paxos_retire_secrets:
+  paxos.twisted.paxos_retire_secrets:
     directory: "{{ cluster_secrets_dir }}"
     remove: "{{ not cluster_keeps_secrets | default(false) }}"
     services: "{{ cluster_services }}"

@@ -8,7 +8,7 @@
 - name: Save the cluster's revocations
   when: cluster_security == 'tls' and cluster_authority is exists
   vars:
-    cluster_play_facts: "{{ (hostvars | collect_facts(ansible_play_hosts)).values() }}"
+    cluster_play_facts: "{{ (hostvars | paxos.twisted.collect_facts(ansible_play_hosts)).values() }}"
     cluster_readings: "{{ ansible_play_hosts | map('extract', hostvars) | selectattr('cluster_reading.rc', 'defined') }}"
   block:
     - name: Read the node's revocations
@@ -16,10 +16,10 @@
         argv: >-
           {{ (['runuser', '--user=' ~ cluster_layout.node_account, '--'] if cluster_machine.facts.is_root else [])
              + [cluster_bin ~ '/python', '-IBc', lookup('ansible.builtin.file', 'read_revocations.py'), cluster_node_data, cluster_node_certs,
-                cluster_host.id | string, cluster_host.address | host_port(cluster_host.http_port)] }}
+                cluster_host.id | string, cluster_host.address | paxos.twisted.host_port(cluster_host.http_port)] }}
         stdin: >-
           {{ cluster_revocation_modules
-             | zip(query('ansible.builtin.file', *([cluster_repository] | product(cluster_revocation_modules) | map('path_join')))) | to_json }}
+             | zip(query('ansible.builtin.file', *([cluster_project_dir] | product(cluster_revocation_modules) | map('path_join')))) | to_json }}
       register: cluster_reading
       changed_when: false
       failed_when: false
@@ -28,7 +28,7 @@
       when: cluster_machine.facts.data.has_log or cluster_machine.facts.unit.active == 'active'
 
     - name: Add the revocations to the CA's files
-      paxos_revocations:
+      paxos.twisted.paxos_revocations:
         directory: "{{ cluster_secrets_dir }}"
         cutoffs: >-
           {{ cluster_readings | map(attribute='cluster_reading.stdout') + cluster_host_files | selectattr(0, 'eq', 'ca.cutoffs') | map('last') }}
@@ -61,7 +61,7 @@
 
     # Every revocation is on a majority of the nodes. Without a sign of an earlier deployment, there are none to miss.
     - name: Warn about revocations that may be lost
-      ansible.builtin.debug:
+      paxos.twisted.paxos_show:
         msg: |-
           WARNING: The revocations of only {{ cluster_revocations.read | length }} of {{ groups['paxosnodes'] | length }} nodes could be read.
           {% for problem in cluster_revocations.problems %}

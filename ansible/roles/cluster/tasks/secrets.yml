@@ -5,12 +5,15 @@
 # A new CA would lock out every user of an existing cluster. One is therefore created only by a deployment, and only after
 # preflight_cluster.yml has found that no node trusts another one.
 
+- name: Prepare the deployment's directory
+  ansible.builtin.import_tasks: hide_files.yml
+
 - name: Check the certificates, and issue those that are missing or expiring
-  paxos_secrets:
+  paxos.twisted.paxos_secrets:
     directory: "{{ cluster_secrets_dir }}"
     copy: "{{ cluster_secrets.path | default(omit) }}"
     cluster: "{{ omit if cluster_only_verifies else cluster_name | string }}"
-    nodes: "{{ cluster_inventory_nodes | certificate_subjects(cluster_inventory_hosts, cluster_tls_extra_names | default([])) }}"
+    nodes: "{{ cluster_inventory_nodes | paxos.twisted.certificate_subjects(cluster_inventory_hosts, cluster_tls_extra_names | default([])) }}"
     users: "{{ ['operator'] + (['prometheus'] if cluster_needs_prometheus | default(cluster_deploys_monitoring or cluster_has_prometheus) else []) }}"
     services: "{{ cluster_services }}"
     renew: "{{ cluster_renew_all | default(false) }}"

@@ -30,12 +30,12 @@
   run_once: true
   block:
     - name: Write the test load's unit
-      paxos_files:
+      paxos.twisted.paxos_files:
         files:
           - {path: "{{ cluster_layout.run_dir }}", state: directory, mode: "0700"}
           - {path: "{{ cluster_layout.run_dir }}/load.json", state: absent}
-          - "{{ cluster_machine.facts | owner_check_file }}"
-          - "{{ cluster_load_service | unit_file(cluster_machine.facts) }}"
+          - "{{ cluster_machine.facts | paxos.twisted.owner_check_file }}"
+          - "{{ cluster_load_service | paxos.twisted.unit_file(cluster_machine.facts) }}"
         prune: ["{{ cluster_layout.run_dir }}/load-*.prom"]
       vars:
         cluster_load_service:
@@ -63,7 +63,7 @@
 
     # This also replaces any load that a failed run has left behind.
     - name: Start the test load's service
-      paxos_service:
+      paxos.twisted.paxos_service:
         layout: "{{ cluster_layout }}"
         name: "{{ cluster_layout.units['paxos-load'] }}"
         state: restarted

@@ -6,7 +6,7 @@
   run_once: true
   block:
     - name: Stop the test load's service
-      paxos_service:
+      paxos.twisted.paxos_service:
         layout: "{{ cluster_layout }}"
         name: "{{ cluster_layout.units['paxos-load'] }}"
         state: stopped

@@ -1,6 +1,6 @@
 ---
 - name: Get the SSH commands for the benchmark and the tunnel
-  paxos_login:
+  paxos.twisted.paxos_login:
   delegate_to: "{{ item }}"
   loop: "{{ [inventory_hostname, cluster_gateway] | unique }}"
   register: cluster_logins
@@ -8,7 +8,7 @@
 
 - name: Check which ports the controller can reach
   ansible.builtin.set_fact:
-    cluster_tunnel: "{{ cluster_inventory_nodes | plan_tunnel(cluster_urls, cluster_tunnel_port | int, cluster_running_ids) }}"
+    cluster_tunnel: "{{ cluster_inventory_nodes | paxos.twisted.plan_tunnel(cluster_urls, cluster_tunnel_port | int, cluster_running_ids) }}"
   vars:
     cluster_running_ids: "{{ (cluster_compared.stdout | from_json).nodes.values() | selectattr('node', 'defined') | map(attribute='node') }}"
     cluster_prometheus: "{{ hostvars[cluster_gateway].prometheus_deployed | default({'url': ''}) }}"
@@ -22,13 +22,13 @@
   run_once: true
 
 - name: Write the controller's client configuration
-  paxos_files:
+  paxos.twisted.paxos_files:
     files: >-
       {{ [{'path': cluster_controller_config, 'content': cluster_controller_content}]
-         + ((cluster_trust + ['operator.crt', 'operator.key']) | link_files('../..', cluster_controller_config | dirname ~ '/certs')
+         + ((cluster_trust + ['operator.crt', 'operator.key']) | paxos.twisted.link_files('../..', cluster_controller_config | dirname ~ '/certs')
             if cluster_security == 'tls' else []) }}
   vars:
-    ansible_connection: paxos_controller
+    ansible_connection: paxos.twisted.paxos_controller
     cluster_controller_content: |
       {{ cluster_config_content | trim }}
       bench_metrics_port: {{ cluster_inventory_hosts[groups['monitoring'] | first].controller_port }}
@@ -37,6 +37,6 @@
   run_once: true
 
 - name: Show the deployment summary
-  ansible.builtin.debug:
+  paxos.twisted.paxos_show:
     msg: "{{ lookup('ansible.builtin.template', 'summary.txt.j2') | trim }}"
   run_once: true

@@ -5,7 +5,7 @@
   when: cluster_archive_dir not in cluster_machine.facts.programs.archives
   block:
     - name: Create the installation directory
-      paxos_files:
+      paxos.twisted.paxos_files:
         files: [{path: "{{ cluster_archive_dir }}", state: directory}]
 
     - name: Upload the archive

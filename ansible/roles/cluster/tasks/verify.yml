@@ -12,7 +12,7 @@
   changed_when: false
   check_mode: false
   failed_when: cluster_compared.rc not in [0, 4]
-  until: cluster_compared.rc != 4 or not cluster_compared.stdout | readiness_problems(cluster_skipped_ids) or now().timestamp() > cluster_deadline
+  until: cluster_compared.rc != 4 or not cluster_compared.stdout | paxos.twisted.readiness_problems(cluster_skipped_ids) or now().timestamp() > cluster_deadline
   retries: 10
   delay: 1
   run_once: true
@@ -22,11 +22,11 @@
     that: cluster_problems | length == 0
     success_msg: >-
       {{ 'all nodes agree' if cluster_compared.rc == 0
-         else cluster_compared.stdout | readiness_problems | join('; ')
+         else cluster_compared.stdout | paxos.twisted.readiness_problems | join('; ')
          or 'all nodes are ready; their states could not be compared because of ongoing writes' }}
     fail_msg: "As seen from {{ inventory_hostname }}, {{ cluster_problems | join('; ') }}. To start a stopped node, run deploy.yml."
   vars:
     # The nodes that are left out may be down, unless no node serves at all.
-    cluster_is_serving: "{{ cluster_compared.stdout | readiness_problems | length < cluster_inventory_nodes | length }}"
-    cluster_problems: "{{ cluster_compared.stdout | readiness_problems(cluster_skipped_ids if cluster_is_serving else []) }}"
+    cluster_is_serving: "{{ cluster_compared.stdout | paxos.twisted.readiness_problems | length < cluster_inventory_nodes | length }}"
+    cluster_problems: "{{ cluster_compared.stdout | paxos.twisted.readiness_problems(cluster_skipped_ids if cluster_is_serving else []) }}"
   run_once: true

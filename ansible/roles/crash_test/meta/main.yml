@@ -11,5 +11,5 @@ galaxy_info:
     - name: Ubuntu
       versions: [noble]
 dependencies:
-  - role: cluster
+  - role: paxos.twisted.cluster
     when: false # This role gathers the facts itself, after it has validated its options.

@@ -12,16 +12,16 @@
       settings: {ExecStopPost: "{{ crash_test_agent | join(' ') }} heal"}
   block:
     - name: Write the agent's configuration
-      paxos_files:
+      paxos.twisted.paxos_files:
         files:
           - {path: "{{ cluster_layout.run_dir }}", state: directory, mode: "0700"}
           - {path: "{{ crash_test_agent[-1] }}", content: "{{ crash_test_host_config | to_json }}", mode: "0600"}
-          - "{{ cluster_machine.facts | owner_check_file }}"
-          - "{{ crash_test_service | unit_file(cluster_machine.facts) }}"
+          - "{{ cluster_machine.facts | paxos.twisted.owner_check_file }}"
+          - "{{ crash_test_service | paxos.twisted.unit_file(cluster_machine.facts) }}"
       changed_when: false
 
     - name: Start the agent
-      paxos_service:
+      paxos.twisted.paxos_service:
         layout: "{{ cluster_layout }}"
         name: "{{ cluster_layout.units['paxos-agent'] }}"
         state: restarted
@@ -35,5 +35,5 @@
   diff: false
   delegate_to: localhost
   vars:
-    ansible_connection: paxos_controller
+    ansible_connection: paxos.twisted.paxos_controller
   run_once: true

@@ -15,7 +15,7 @@
   register: crash_test_temporary
   delegate_to: localhost
   vars:
-    ansible_connection: paxos_controller
+    ansible_connection: paxos.twisted.paxos_controller
   run_once: true
 
 - name: Run the test
@@ -32,11 +32,11 @@
       when: inventory_hostname == crash_test_relay_host
       block:
         - name: Write the relay's unit
-          paxos_files:
+          paxos.twisted.paxos_files:
             files:
               - {path: "{{ cluster_layout.run_dir }}", state: directory, mode: "0700"}
-              - "{{ cluster_machine.facts | owner_check_file }}"
-              - "{{ crash_test_service | unit_file(cluster_machine.facts) }}"
+              - "{{ cluster_machine.facts | paxos.twisted.owner_check_file }}"
+              - "{{ crash_test_service | paxos.twisted.unit_file(cluster_machine.facts) }}"
           vars:
             crash_test_service:
               name: paxos-relay
@@ -45,14 +45,14 @@
                 - "{{ crash_test_python }}"
                 - -m
                 - paxos_twisted_lab.machines.relay
-                - "{{ cluster_host.address | host_port(cluster_host.bench_port) }}"
+                - "{{ cluster_host.address | paxos.twisted.host_port(cluster_host.bench_port) }}"
                 - "{{ crash_test_services.relay.channel }}"
                 - "{{ cluster_client_certs ~ '/ca.crt' if cluster_security == 'tls' else '' }}"
               system_settings: {User: "{{ crash_test_login.uid }}", NoNewPrivileges: "yes", ProtectSystem: strict, ProtectHome: read-only}
           changed_when: false
 
         - name: Start the relay
-          paxos_service:
+          paxos.twisted.paxos_service:
             layout: "{{ cluster_layout }}"
             name: "{{ cluster_layout.units['paxos-relay'] }}"
             state: restarted
@@ -78,11 +78,11 @@
       failed_when: false
       delegate_to: localhost
       vars:
-        ansible_connection: paxos_controller
+        ansible_connection: paxos.twisted.paxos_controller
       run_once: true
 
     - name: Stop the agents and the relay
-      paxos_service:
+      paxos.twisted.paxos_service:
         layout: "{{ cluster_layout }}"
         name: ["{{ cluster_layout.units['paxos-agent'] }}", "{{ cluster_layout.units['paxos-relay'] }}"]
         state: stopped
@@ -93,7 +93,7 @@
       when: cluster_machine.facts is defined
 
     - name: Show the results
-      ansible.builtin.debug:
+      paxos.twisted.paxos_show:
         msg: |-
           {{ crash_test_report.stdout }}
           {{ crash_test_report.stderr }}

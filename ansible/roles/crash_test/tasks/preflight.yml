@@ -8,7 +8,7 @@
   check_mode: false
   delegate_to: localhost
   vars:
-    ansible_connection: paxos_controller
+    ansible_connection: paxos.twisted.paxos_controller
   run_once: true
 
 - name: Validate the options
@@ -16,15 +16,15 @@
     msg: >-
       {% if crash_test_selected.rc != 0 %}{{ crash_test_selected.stdout or
          'Cannot run the test with ' ~ ansible_playbook_python ~ ' (' ~ crash_test_selected.stderr_lines[-1:] | join
-         ~ '). Run `make setup` and activate .venv.' }}{% else %}The failover test injects real faults into every node, so it supports
-      neither --check nor a --limit that excludes a node.{% endif %}
+         ~ '). Install paxos-twisted[ansible] there; in a clone, run `make setup`.' }}{% else %}The failover test injects
+      real faults into every node, so it supports neither --check nor a --limit that excludes a node.{% endif %}
   when: crash_test_selected.rc != 0 or ansible_check_mode or groups['paxosnodes'] is not subset(ansible_play_hosts)
   run_once: true
 
 # The test's clients and checker run on the controller.
 - name: Package the custom application
   ansible.builtin.import_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: application
 
 - name: Check that the controller can generate operations for the custom application
@@ -34,6 +34,6 @@
   changed_when: false
   delegate_to: localhost
   vars:
-    ansible_connection: paxos_controller
+    ansible_connection: paxos.twisted.paxos_controller
   run_once: true
   when: cluster_client[0] == 'paxosclient'

@@ -12,7 +12,7 @@
   block:
     - name: Require the host's facts
       ansible.builtin.fail:
-        msg: "{{ inventory_hostname }}: {{ cluster_machine.msg | unreachable_reason }}"
+        msg: "{{ inventory_hostname }}: {{ cluster_machine.msg | paxos.twisted.unreachable_reason }}"
       when: cluster_machine.facts is not defined
 
     - name: Require a deployed node
@@ -36,18 +36,18 @@
 
     - name: Require ready nodes
       ansible.builtin.fail:
-        msg: The test needs every node, but {{ crash_test_status.stdout | readiness_problems | join('; ') }}. Run status.yml for details.
-      when: crash_test_status is not skipped and crash_test_status.stdout | readiness_problems | length > 0
+        msg: The test needs every node, but {{ crash_test_status.stdout | paxos.twisted.readiness_problems | join('; ') }}. Run status.yml for details.
+      when: crash_test_status is not skipped and crash_test_status.stdout | paxos.twisted.readiness_problems | length > 0
 
 - name: Check the test load
   ansible.builtin.import_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: check_load
   become: true
 
 # Without nftables, the nodes drop messages themselves.
 - name: Install nftables
-  paxos_apt:
+  paxos.twisted.paxos_apt:
     name: nftables
     install_recommends: false
     update_cache: true
@@ -60,7 +60,7 @@
   when: inventory_hostname in groups['paxosnodes'] + [crash_test_relay_host, cluster_gateway]
   block:
     - name: Get the host's SSH command
-      paxos_login:
+      paxos.twisted.paxos_login:
       register: crash_test_login
 
     - name: Record how to reach the services
@@ -73,13 +73,13 @@
 
 - name: Check which ports the controller can reach
   ansible.builtin.set_fact:
-    crash_test_tunnel: "{{ cluster_inventory_nodes | plan_tunnel({'grafana': crash_test_grafana_url}, cluster_tunnel_port | int) }}"
+    crash_test_tunnel: "{{ cluster_inventory_nodes | paxos.twisted.plan_tunnel({'grafana': crash_test_grafana_url}, cluster_tunnel_port | int) }}"
   run_once: true
 
 - name: Prepare the controller
   delegate_to: localhost
   vars:
-    ansible_connection: paxos_controller
+    ansible_connection: paxos.twisted.paxos_controller
   run_once: true
   block:
     - name: Write the client configuration
@@ -90,7 +90,9 @@
       diff: false
 
     - name: Copy the credentials into the work directory
-      paxos_files:
-        files: "{{ (cluster_trust + ['operator.crt', 'operator.key']) | copy_files(crash_test_secrets.path, crash_test_work_dir ~ '/certs', mode='0600') }}"
+      paxos.twisted.paxos_files:
+        files: >-
+          {{ (cluster_trust + ['operator.crt', 'operator.key'])
+             | paxos.twisted.copy_files(crash_test_secrets.path, crash_test_work_dir ~ '/certs', mode='0600') }}
       diff: false
       when: cluster_security == 'tls'

@@ -7,10 +7,10 @@
   changed_when: true
   delegate_to: localhost
   vars:
-    ansible_connection: paxos_controller
+    ansible_connection: paxos.twisted.paxos_controller
   run_once: true
 
 - name: Show the result of {{ crash_test_scenario }}
-  ansible.builtin.debug:
+  paxos.twisted.paxos_show:
     msg: "{{ crash_test_result.stdout | trim }}"
   run_once: true

@@ -19,7 +19,8 @@ crash_test_grafana_hosts: >-
   {{ hostvars[groups['monitoring'] | first].cluster_machine.facts.listeners | default([])
      | selectattr('port', 'equalto', crash_test_monitor.grafana_port | int) | map(attribute='host') }}
 crash_test_grafana_url: >-
-  {{ 'http://' ~ ('127.0.0.1' if '127.0.0.1' in crash_test_grafana_hosts else crash_test_monitor.address) | host_port(crash_test_monitor.grafana_port)
+  {{ 'http://' ~ ('127.0.0.1' if '127.0.0.1' in crash_test_grafana_hosts else crash_test_monitor.address)
+     | paxos.twisted.host_port(crash_test_monitor.grafana_port)
      if crash_test_grafana_hosts else '' }}
 # The schema is `HostConfig` in lab/paxos_twisted_lab/machines/agent.py.
 crash_test_host_config:

@@ -1,6 +1,6 @@
 ---
 - name: Restart Grafana
-  paxos_service:
+  paxos.twisted.paxos_service:
     layout: "{{ cluster_layout }}"
     name: "{{ grafana_unit }}"
     state: restarted

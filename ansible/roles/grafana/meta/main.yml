@@ -11,4 +11,4 @@ galaxy_info:
     - name: Ubuntu
       versions: [noble]
 dependencies:
-  - role: cluster
+  - role: paxos.twisted.cluster

@@ -19,10 +19,10 @@
 
 # Without that line, Grafana keeps the data source after its file is gone, and the web interface cannot delete it.
 - name: Remove the provisioning files, or replace one with a request to delete the data source
-  paxos_files:
+  paxos.twisted.paxos_files:
     files: >-
-      {{ (grafana_own_files | reject('equalto', grafana_deletion.path) | absent_files + [grafana_deletion])
-         if grafana_needs_deletion else grafana_own_files | absent_files }}
+      {{ (grafana_own_files | reject('equalto', grafana_deletion.path) | paxos.twisted.absent_files + [grafana_deletion])
+         if grafana_needs_deletion else grafana_own_files | paxos.twisted.absent_files }}
   vars:
     grafana_own_files: "{{ grafana_provisioning_files.values() | reject('in', grafana_state.foreign_files) }}"
     grafana_needs_deletion: >-
@@ -38,10 +38,10 @@
 
 # destroy.yml reports the files that are kept.
 - name: Remove the dashboards
-  paxos_remove:
+  paxos.twisted.paxos_remove:
     directories:
       - path: "{{ grafana_config_dir }}/paxos"
-        files: "{{ [grafana_dashboard_source, grafana_own_dashboards] | map('list_files', '**/*.json') | flatten }}"
+        files: "{{ [grafana_dashboard_source, grafana_own_dashboards] | map('paxos.twisted.list_files', '**/*.json') | flatten }}"
   register: grafana_removal
 
 - name: Finish the changes to an existing Grafana server
@@ -60,7 +60,7 @@
   when: grafana_may_install and grafana_state.managed and destroy_packages | default(false) | bool
   block:
     - name: Purge the Grafana package
-      paxos_apt:
+      paxos.twisted.paxos_apt:
         name: grafana
         state: absent
         purge: true

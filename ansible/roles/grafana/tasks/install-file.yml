@@ -1,14 +1,14 @@
 ---
 - name: Copy the Grafana package
   ansible.builtin.copy:
-    src: "{{ grafana_package_file }}"
+    src: "{{ grafana_package_file | realpath }}"
     dest: /var/cache/apt/archives/{{ grafana_package_file | basename }}
     owner: root
     group: root
     mode: "0644"
 
 - name: Update the apt cache for Grafana's dependencies
-  paxos_apt:
+  paxos.twisted.paxos_apt:
     update_cache: true
     cache_valid_time: 86400
   when: not grafana_state.installed
@@ -28,7 +28,7 @@
   when: grafana_state.installed
 
 - name: Install the Grafana package
-  paxos_apt:
+  paxos.twisted.paxos_apt:
     deb: /var/cache/apt/archives/{{ grafana_package_file | basename }}
     install_recommends: false
   when: not grafana_state.installed or grafana_comparison.rc != 0

@@ -12,7 +12,7 @@
   when: grafana_other_sources.matched == 0
   block:
     - name: Install the repository's prerequisites
-      paxos_apt:
+      paxos.twisted.paxos_apt:
         name: [ca-certificates, python3-debian]
         install_recommends: false
         update_cache: "{{ not grafana_state.installed }}"
@@ -27,7 +27,7 @@
 
 # A priority below 1000 never causes a downgrade.
 - name: Keep upgrades within the chosen version of Grafana
-  paxos_files:
+  paxos.twisted.paxos_files:
     files:
       - path: "{{ grafana_pin_file }}"
         content: |
@@ -46,7 +46,7 @@
   when: grafana_state.installed
 
 - name: Install the Grafana package
-  paxos_apt:
+  paxos.twisted.paxos_apt:
     name: grafana={{ grafana_version }}
     install_recommends: false
     update_cache: true

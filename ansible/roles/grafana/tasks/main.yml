@@ -17,7 +17,7 @@
 
 - name: Install the standalone Grafana
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: install_program
   vars:
     cluster_archive: "{{ grafana_program }}"

@@ -37,14 +37,17 @@
 
 - name: Check that Grafana can listen on the host's address
   ansible.builtin.fail:
-    msg: "{{ inventory_hostname }}: {{ cluster_machine.facts | bind_problems | first }}. No changes were made."
-  when: (grafana_may_install or grafana_is_standalone) and grafana_listen_address == cluster_host.address and cluster_machine.facts | bind_problems | length > 0
+    msg: "{{ inventory_hostname }}: {{ cluster_machine.facts | paxos.twisted.bind_problems | first }}. No changes were made."
+  when:
+    - (grafana_may_install or grafana_is_standalone)
+    - grafana_listen_address == cluster_host.address
+    - cluster_machine.facts | paxos.twisted.bind_problems | length > 0
 
 - name: Check that the dashboards are valid
   ansible.builtin.fail:
     msg: "{{ grafana_dashboard_problems | join('; ') }}. No changes were made."
   vars:
-    grafana_dashboard_problems: "{{ grafana_dashboard_source | syntax_problems('**/*.json') }}"
+    grafana_dashboard_problems: "{{ grafana_dashboard_source | paxos.twisted.syntax_problems('**/*.json') }}"
   when: grafana_dashboard_problems | length > 0
 
 # Grafana ignores an empty setting and falls back to its default password.
@@ -73,7 +76,7 @@
 
 - name: Check the standalone Grafana
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: preflight_program
   vars:
     cluster_archive: "{{ grafana_program }}"

@@ -15,7 +15,7 @@
   ansible.builtin.meta: flush_handlers
 
 - name: Enable and start Grafana
-  paxos_service:
+  paxos.twisted.paxos_service:
     layout: "{{ cluster_layout }}"
     name: "{{ grafana_unit }}"
     enabled: true
@@ -23,7 +23,7 @@
 
 - name: Wait until Grafana is healthy
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: poll
   vars:
     cluster_poll:
@@ -34,7 +34,7 @@
       {{ cluster_response.msg if cluster_response.status | default(0) != 200 else '' }}
 
 - name: Check whether Grafana accepts the admin password
-  paxos_grafana:
+  paxos.twisted.paxos_grafana:
     url: "{{ grafana_api_url }}/admin/stats"
     account: "{{ grafana_account }}"
     password: "{{ grafana_admin_password }}"
@@ -63,4 +63,4 @@
   ansible.builtin.file:
     path: "{{ item }}"
     state: absent
-  loop: "{{ grafana_program | superseded_archives(cluster_machine.facts) }}"
+  loop: "{{ grafana_program | paxos.twisted.superseded_archives(cluster_machine.facts) }}"

@@ -1,8 +1,8 @@
 ---
 - name: Generate the Grafana admin password
-  paxos_secrets:
+  paxos.twisted.paxos_secrets:
     directory: "{{ cluster_secrets_dir }}"
-    password_file: "{{ [playbook_dir, grafana_admin_password_file | expanduser] | path_join }}"
+    password_file: "{{ [cluster_base_dir, grafana_admin_password_file | expanduser] | path_join }}"
   when: grafana_admin_password_file is not file
 
 # Another user may have created the file since the preflight checks.
@@ -10,11 +10,11 @@
   ansible.builtin.fail:
     msg: "On the controller, {{ grafana_path_problems | first }}; choose another grafana_admin_password_file."
   vars:
-    grafana_path_problems: "{{ [grafana_admin_password_file] | planted_path_problems(playbook_dir) }}"
+    grafana_path_problems: "{{ [grafana_admin_password_file] | paxos.twisted.planted_path_problems(cluster_base_dir) }}"
   when: grafana_path_problems | length > 0
 
 - name: Write the Grafana admin password
-  paxos_files:
+  paxos.twisted.paxos_files:
     files:
       - path: "{{ grafana_environment_file }}"
         secret: |
@@ -24,15 +24,15 @@
   when: not ansible_check_mode or grafana_admin_password_file is file
 
 - name: Write the Grafana unit or systemd override
-  paxos_files:
+  paxos.twisted.paxos_files:
     files: "{{ grafana_standalone_files if grafana_is_standalone else grafana_package_files }}"
   vars:
     grafana_package_files:
       - {path: "{{ grafana_override_file }}", content: "{{ lookup('ansible.builtin.template', 'override.conf.j2') }}"}
     grafana_standalone_files:
       - {path: "{{ grafana_config_dir }}/data", state: directory, owner: "{{ cluster_layout.monitoring_account }}", mode: "0700"}
-      - "{{ cluster_machine.facts | owner_check_file }}"
-      - "{{ grafana_service | unit_file(cluster_machine.facts) }}"
+      - "{{ cluster_machine.facts | paxos.twisted.owner_check_file }}"
+      - "{{ grafana_service | paxos.twisted.unit_file(cluster_machine.facts) }}"
     grafana_service:
       name: paxos-grafana
       description: Grafana for Paxos-Twisted cluster {{ cluster_name }}

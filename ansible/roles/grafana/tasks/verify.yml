@@ -1,14 +1,14 @@
 ---
 - name: Query the Grafana API as admin
   module_defaults:
-    paxos_grafana:
+    paxos.twisted.paxos_grafana:
       account: "{{ grafana_account }}"
       password: "{{ grafana_admin_password if grafana_has_service else '' }}"
   block:
     # With anonymous access, the other endpoints treat a wrong password as a visitor's request, and succeed.
     # A rejected password is not retried, because Grafana locks the account after five failures.
     - name: Log in to Grafana
-      paxos_grafana:
+      paxos.twisted.paxos_grafana:
         url: "{{ grafana_api_url }}/admin/stats"
         status_code: [200, 401, 403]
       register: grafana_final_login
@@ -24,7 +24,7 @@
       when: grafana_final_login.status != 200
 
     - name: Check that the data source reaches Prometheus
-      paxos_grafana:
+      paxos.twisted.paxos_grafana:
         url: "{{ grafana_api_url }}/datasources/uid/paxos-prometheus/health"
       register: grafana_datasource
       until: grafana_datasource.status in [200, 401]
@@ -32,7 +32,7 @@
       delay: 2
 
     - name: Check that every dashboard is loaded
-      paxos_grafana:
+      paxos.twisted.paxos_grafana:
         url: "{{ grafana_api_url }}/search?type=dash-db"
       register: grafana_search
       until: grafana_search.status == 200 and grafana_dashboard_uids is subset(grafana_search.json | map(attribute='uid'))

@@ -10,7 +10,7 @@ grafana_program:
   checksum: "{{ grafana_checksum }}"
   binary: "{{ grafana_binary }}"
   port: "{{ grafana_port }}"
-grafana_executable: "{{ grafana_binary or grafana_program | archive_dir(cluster_layout) ~ '/bin/grafana' }}"
+grafana_executable: "{{ grafana_binary or grafana_program | paxos.twisted.archive_dir(cluster_layout) ~ '/bin/grafana' }}"
 grafana_home: "{{ grafana_executable | dirname | dirname if grafana_is_standalone else '/usr/share/grafana' }}"
 grafana_account: "{{ cluster_layout.monitoring_account if grafana_is_standalone else 'grafana' }}"
 grafana_is_ours: "{{ grafana_is_managed or grafana_is_standalone }}"
@@ -53,17 +53,18 @@ grafana_provisioning_files:
   dashboards: "{{ grafana_config_dir }}/provisioning/dashboards/paxos.yml"
 grafana_admin_password: "{{ lookup('ansible.builtin.file', grafana_admin_password_file) }}"
 grafana_listens_everywhere: "{{ grafana_listen_address in ['', '0.0.0.0', '::'] }}"
-grafana_server_url: http://{{ (cluster_host.address if grafana_listens_everywhere else grafana_listen_address) | host_port(grafana_port) }}
+grafana_server_url: http://{{ (cluster_host.address if grafana_listens_everywhere else grafana_listen_address) | paxos.twisted.host_port(grafana_port) }}
 # Browsers reach a server on another host's loopback interface through the first port of the printed tunnel.
 grafana_browser_url: >-
   {{ 'http://127.0.0.1:' ~ cluster_tunnel_port if grafana_listen_address in ['127.0.0.1', '::1'] and ansible_connection | default('ssh') != 'local'
      else grafana_server_url }}
-grafana_api_url: http://{{ ('127.0.0.1' if grafana_listens_everywhere else grafana_listen_address) | host_port(grafana_port) }}/api
+grafana_api_url: http://{{ ('127.0.0.1' if grafana_listens_everywhere else grafana_listen_address) | paxos.twisted.host_port(grafana_port) }}/api
 # cluster_source may hold only the Python packages. The checkout that contains this role is the fallback.
-grafana_own_dashboards: "{{ cluster_source_dir if (cluster_source_dir ~ '/grafana') is directory else cluster_repository }}/grafana/dashboards"
+grafana_own_dashboards: "{{ cluster_source_dir | paxos.twisted.resource_path('grafana/dashboards') }}"
 # In the collection grafana.grafana, the same variable is a list.
 grafana_dashboard_source: "{{ grafana_dashboards if grafana_dashboards is string else grafana_own_dashboards }}"
-grafana_dashboard_files: "{{ grafana_dashboard_source | list_files('**/*.json') | copy_files(grafana_dashboard_source, grafana_config_dir ~ '/paxos') }}"
+grafana_dashboard_files: >-
+  {{ grafana_dashboard_source | paxos.twisted.list_files('**/*.json') | paxos.twisted.copy_files(grafana_dashboard_source, grafana_config_dir ~ '/paxos') }}
 grafana_dashboard_uids: "{{ grafana_dashboard_files | map(attribute='content') | map('from_json') | map(attribute='uid') }}"
 # This succeeds if the installed package has the version $1 or a later one.
 grafana_version_test: >-

@@ -5,7 +5,7 @@
     daemon_reload: true
 
 - name: Restart the node exporter
-  paxos_service:
+  paxos.twisted.paxos_service:
     layout: "{{ cluster_layout }}"
     name: "{{ node_exporter_unit }}"
     state: restarted

@@ -1,7 +1,7 @@
 ---
 # renew.yml enters the role here, so that the exporter follows a change of the CA. It reads the file for every connection.
 - name: Tell the node exporter which CA to trust
-  paxos_files:
+  paxos.twisted.paxos_files:
     files:
       - path: "{{ node_exporter_tls_dir }}/ca.crt"
         content: "{{ lookup('ansible.builtin.file', cluster_secrets.path ~ '/ca.crt', rstrip=false) }}"

@@ -17,14 +17,14 @@
         state: stopped
 
     - name: Purge the node exporter package
-      paxos_apt:
+      paxos.twisted.paxos_apt:
         name: prometheus-node-exporter
         state: absent
         purge: true
       when: destroy_packages | default(false) | bool
 
 - name: Remove the node exporter's key and systemd override
-  paxos_remove:
+  paxos.twisted.paxos_remove:
     directories:
       - {path: "{{ node_exporter_package_tls_dir }}", files: [ca.crt, server.pem, web.yml]}
       - {path: "{{ node_exporter_override_file | dirname }}", files: ["{{ node_exporter_override_file | basename }}"]}

@@ -15,7 +15,7 @@
   ansible.builtin.meta: flush_handlers
 
 - name: Enable and start the node exporter
-  paxos_service:
+  paxos.twisted.paxos_service:
     layout: "{{ cluster_layout }}"
     name: "{{ node_exporter_unit }}"
     enabled: true
@@ -26,5 +26,5 @@
   ansible.builtin.file:
     path: "{{ item }}"
     state: absent
-  loop: "{{ node_exporter_program | superseded_archives(cluster_machine.facts) }}"
+  loop: "{{ node_exporter_program | paxos.twisted.superseded_archives(cluster_machine.facts) }}"
   when: node_exporter_is_standalone

@@ -1,7 +1,7 @@
 ---
 # This comes first because the package starts the service, by default on every interface.
 - name: Write the node exporter's command-line flags and systemd override
-  paxos_files:
+  paxos.twisted.paxos_files:
     files:
       - path: /etc/default/prometheus-node-exporter
         content: |
@@ -22,7 +22,7 @@
   notify: [Load the node exporter's override, Restart the node exporter]
 
 - name: Install the node exporter
-  paxos_apt:
+  paxos.twisted.paxos_apt:
     name: prometheus-node-exporter
     state: latest
     install_recommends: false

@@ -9,9 +9,9 @@
 
 - name: Check that the node exporter can listen on the host's address
   ansible.builtin.fail:
-    msg: "{{ inventory_hostname }}: {{ cluster_machine.facts | bind_problems | first }}. No changes were made."
+    msg: "{{ inventory_hostname }}: {{ cluster_machine.facts | paxos.twisted.bind_problems | first }}. No changes were made."
   when:
-    - cluster_machine.facts | bind_problems | length > 0
+    - cluster_machine.facts | paxos.twisted.bind_problems | length > 0
     - node_exporter_is_managed or node_exporter_is_standalone
     - node_exporter_listen_address == cluster_host.address
 
@@ -31,7 +31,7 @@
 
 - name: Check the version of the node exporter package
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: preflight_package
   vars:
     cluster_packaged_service: node_exporter
@@ -39,7 +39,7 @@
 
 - name: Check the standalone node exporter
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: preflight_program
   vars:
     cluster_archive: "{{ node_exporter_program }}"

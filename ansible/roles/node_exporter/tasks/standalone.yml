@@ -1,18 +1,18 @@
 ---
 - name: Install the node exporter
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: install_program
   vars:
     cluster_archive: "{{ node_exporter_program }}"
 
 - name: Write the node exporter's unit
-  paxos_files:
+  paxos.twisted.paxos_files:
     files:
       - {path: "{{ cluster_layout.monitoring_dir }}", state: directory}
       - {path: "{{ cluster_layout.monitoring_dir }}/node-exporter", state: directory}
-      - "{{ cluster_machine.facts | owner_check_file }}"
-      - "{{ node_exporter_service | unit_file(cluster_machine.facts) }}"
+      - "{{ cluster_machine.facts | paxos.twisted.owner_check_file }}"
+      - "{{ node_exporter_service | paxos.twisted.unit_file(cluster_machine.facts) }}"
   vars:
     node_exporter_service:
       name: paxos-node-exporter

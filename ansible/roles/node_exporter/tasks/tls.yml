@@ -1,7 +1,7 @@
 ---
 - name: Prepare the certificates, unless the preflight checks have
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: secrets
   when: cluster_secrets is not defined
 
@@ -12,7 +12,7 @@
 - name: Generate the node exporter's key
   ansible.builtin.copy:
     dest: "{{ node_exporter_tls_settings.key_file }}"
-    content: "{{ cluster_repository | self_signed_pem }}"
+    content: "{{ none | paxos.twisted.self_signed_pem }}"
     force: false
     group: "{{ node_exporter_group if cluster_machine.facts.is_root else omit }}"
     mode: "{{ '0640' if cluster_machine.facts.is_root else '0600' }}"

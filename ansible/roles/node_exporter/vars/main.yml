@@ -9,9 +9,9 @@ node_exporter_program:
   checksum: "{{ node_exporter_checksum }}"
   binary: "{{ node_exporter_binary }}"
   port: "{{ node_exporter_port }}"
-node_exporter_executable: "{{ node_exporter_binary or node_exporter_program | archive_dir(cluster_layout) ~ '/node_exporter' }}"
+node_exporter_executable: "{{ node_exporter_binary or node_exporter_program | paxos.twisted.archive_dir(cluster_layout) ~ '/node_exporter' }}"
 node_exporter_flags: >-
-  {{ ['--web.listen-address=' ~ node_exporter_listen_address | host_port(node_exporter_port)]
+  {{ ['--web.listen-address=' ~ node_exporter_listen_address | paxos.twisted.host_port(node_exporter_port)]
      + ([node_exporter_tls_flag ~ '=' ~ node_exporter_tls_dir ~ '/web.yml'] if node_exporter_is_private else []) }}
 # The textfile collector publishes the backups' times and any benchmark's metrics, so host metrics need credentials too.
 # The prometheus role decides in the same way which targets use HTTPS.

@@ -18,7 +18,7 @@
   tags: [clients] # must run before the release's command-line tools are activated
 
 - name: Write the node's systemd unit, configuration and certificates
-  paxos_files:
+  paxos.twisted.paxos_files:
     files: "{{ paxosnode_directories + paxosnode_certificate_files + paxosnode_files }}"
   vars:
     paxosnode_directories:
@@ -26,8 +26,8 @@
       - {path: "{{ cluster_node_certs }}", state: directory, group: "{{ paxosnode_user }}", mode: "0750"}
       - {path: "{{ cluster_layout.state_dir }}", state: directory, owner: "{{ paxosnode_user }}", group: "{{ paxosnode_user }}", mode: "0750"}
     paxosnode_files:
-      - "{{ cluster_machine.facts | owner_check_file }}"
-      - "{{ cluster_layout.node_dir | deployment_record(cluster_host.base_port) }}"
+      - "{{ cluster_machine.facts | paxos.twisted.owner_check_file }}"
+      - "{{ cluster_layout.node_dir | paxos.twisted.deployment_record(cluster_host.base_port) }}"
       - path: "{{ cluster_node_config }}"
         content: "{{ cluster_config_content }}"
         group: "{{ paxosnode_user }}"

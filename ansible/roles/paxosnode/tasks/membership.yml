@@ -1,7 +1,7 @@
 ---
 - name: Wait until the node responds
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: poll
   vars:
     cluster_poll:

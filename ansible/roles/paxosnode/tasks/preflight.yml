@@ -27,7 +27,7 @@
       cluster {{ cluster_name }}. Details:
       {{ (paxosnode_dump.stdout ~ paxosnode_dump.stderr) | regex_replace(' +', ' ') | split('\n') | select | join('; ') | truncate(400) }}.
       Set cluster_name and paxosnode_id to match the directory. If you no longer need its data, run:
-      {{ 'replace.yml' | playbook_command(ansible_inventory_sources) }} -e replace_node={{ inventory_hostname }}
+      {{ 'replace.yml' | paxos.twisted.playbook_command(ansible_inventory_sources) }} -e replace_node={{ inventory_hostname }}
     quiet: true
   when:
     - paxosnode_dump is not skipped

@@ -11,12 +11,12 @@
   failed_when: false # the old certificate may have expired or been revoked
 
 - name: Install the new certificate
-  paxos_files:
+  paxos.twisted.paxos_files:
     files: "{{ paxosnode_certificate_files }}"
 
 - name: Wait until the node loads the new certificate
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: poll
   vars:
     cluster_poll:

@@ -14,20 +14,20 @@
   ansible.builtin.fail:
     msg: "{{ inventory_hostname }} was not restarted, because {{ paxosnode_problems | join('; ') }}."
   vars:
-    paxosnode_problems: "{{ paxosnode_others.stdout | readiness_problems([paxosnode_id | int]) }}"
+    paxosnode_problems: "{{ paxosnode_others.stdout | paxos.twisted.readiness_problems([paxosnode_id | int]) }}"
   when: not cluster_plan.is_partial and not ansible_check_mode and paxosnode_problems | length > 0
 
 - name: Defer the restart of a node that the quorum needs
   ansible.builtin.debug:
     msg: "{{ inventory_hostname }} keeps its old release and settings, because the quorum needs it. Run deploy.yml again when more nodes are up."
   register: paxosnode_deferral
-  when: cluster_plan.is_partial and not paxosnode_others.stdout | has_quorum_without(paxosnode_id | int)
+  when: cluster_plan.is_partial and not paxosnode_others.stdout | paxos.twisted.has_quorum_without(paxosnode_id | int)
 
 - name: Restart the node
   when: paxosnode_deferral is skipped
   block:
     - name: Restart the paxosnode service
-      paxos_service:
+      paxos.twisted.paxos_service:
         layout: "{{ cluster_layout }}"
         name: "{{ cluster_unit }}"
         enabled: true

@@ -7,7 +7,7 @@
   block:
     # The marker lets a rerun recognize its own data, and keeps deploy.yml from starting only some of the nodes.
     - name: Mark the restore as unfinished
-      paxos_files:
+      paxos.twisted.paxos_files:
         files: [{path: "{{ paxosnode_restore_marker }}", content: "{{ restore_backup.digest }}"}]
 
     - name: Restore the backup
@@ -20,5 +20,5 @@
       run_once: true
   always:
     - name: Remove the backup from the host
-      paxos_files:
-        files: "{{ [paxosnode_restore_copy] | absent_files }}"
+      paxos.twisted.paxos_files:
+        files: "{{ [paxosnode_restore_copy] | paxos.twisted.absent_files }}"

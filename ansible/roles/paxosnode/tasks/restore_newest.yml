@@ -3,12 +3,12 @@
 
 - name: Look for backups
   ansible.builtin.import_role:
-    name: backup
+    name: paxos.twisted.backup
     tasks_from: find
 
 # The controller's copy may be the last one, or the only one in a directory that the hosts still know of.
 - name: Look for backups on the controller
-  paxos_backups:
+  paxos.twisted.paxos_backups:
     name: "{{ cluster_name | string }}"
     layout: "{{ cluster_layout | combine({'manager': '', 'unit_dir': paxosnode_fetch_dir, 'backup_dir': paxosnode_fetch_dir}) }}"
     find: true
@@ -16,11 +16,11 @@
   delegate_to: localhost
   run_once: true
   vars:
-    ansible_connection: paxos_controller
+    ansible_connection: paxos.twisted.paxos_controller
 
 - name: Choose the newest backup
   ansible.builtin.set_fact:
-    paxosnode_newest: "{{ paxosnode_searches | newest_backup }}"
+    paxosnode_newest: "{{ paxosnode_searches | paxos.twisted.newest_backup }}"
     paxosnode_damaged: "{{ paxosnode_searches | selectattr('damaged') | items2dict(key_name='host', value_name='damaged') }}"
   run_once: true
 
@@ -45,7 +45,7 @@
   delegate_to: localhost
   run_once: true
   vars:
-    ansible_connection: paxos_controller
+    ansible_connection: paxos.twisted.paxos_controller
 
 - name: Fetch the backup
   ansible.builtin.fetch:

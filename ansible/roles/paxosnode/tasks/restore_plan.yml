@@ -13,7 +13,7 @@
   ansible.builtin.command:
     argv: ["{{ ansible_playbook_python }}", -m, paxos_twisted.cli.main, --output, json, backup, --verify, "{{ paxosnode_backup_path }}"]
   environment:
-    PYTHONPATH: "{{ cluster_repository }}:{{ cluster_repository }}/client"
+    PYTHONPATH: "{{ cluster_project_dir }}:{{ cluster_project_dir }}/client"
   register: paxosnode_verified
   changed_when: false
   failed_when: false
@@ -21,7 +21,7 @@
   delegate_to: localhost
   run_once: true
   vars:
-    ansible_connection: paxos_controller
+    ansible_connection: paxos.twisted.paxos_controller
   when: not paxosnode_backup_path.endswith('.jsonl')
 
 - name: Refuse a damaged backup
@@ -36,14 +36,14 @@
       path: "{{ paxosnode_backup_path }}"
       digest: "{{ paxosnode_digest }}"
       header: "{{ paxosnode_header }}"
-      description: "{{ paxosnode_backup_path | describe_backup(paxosnode_header, paxosnode_newest | default({})) }}"
+      description: "{{ paxosnode_backup_path | paxos.twisted.describe_backup(paxosnode_header, paxosnode_newest | default({})) }}"
       damaged: "{{ paxosnode_damaged | default({}) }}"
-      replaced_hosts: "{{ paxosnode_machines | replaced_hosts(paxosnode_digest) }}"
-      stranded_hosts: "{{ paxosnode_machines | stranded_hosts }}"
+      replaced_hosts: "{{ paxosnode_machines | paxos.twisted.replaced_hosts(paxosnode_digest) }}"
+      stranded_hosts: "{{ paxosnode_machines | paxos.twisted.stranded_hosts }}"
   vars:
-    paxosnode_digest: "{{ paxosnode_backup_path | file_digest }}"
+    paxosnode_digest: "{{ paxosnode_backup_path | paxos.twisted.file_digest }}"
     paxosnode_header: "{{ paxosnode_verified.stdout | default('{}') | from_json }}"
-    paxosnode_machines: "{{ hostvars | collect_facts(groups['paxosnodes']) }}"
+    paxosnode_machines: "{{ hostvars | paxos.twisted.collect_facts(groups['paxosnodes']) }}"
   run_once: true
 
 # The nodes know a custom application by the name in its code, and compare that in restore_trial.yml.

@@ -24,7 +24,7 @@
 
 # A reboot must not start a node before all of them have the backup. start.yml enables them again.
 - name: Stop and disable the node
-  paxos_service:
+  paxos.twisted.paxos_service:
     layout: "{{ cluster_layout }}"
     name: "{{ cluster_unit }}"
     enabled: false

@@ -8,7 +8,7 @@
     paxosnode_trial_dir: "{{ cluster_layout.state_dir }}/.restore-trial"
   block:
     - name: Write the configuration of the trial
-      paxos_files:
+      paxos.twisted.paxos_files:
         files:
           - {path: "{{ paxosnode_trial_dir }}", state: absent}
           - path: "{{ paxosnode_restore_config }}"
@@ -25,5 +25,5 @@
       when: ansible_failed_result is defined # with any_errors_fatal, healthy hosts also enter the rescue section
   always:
     - name: Remove the trial
-      paxos_files:
-        files: "{{ [paxosnode_trial_dir, paxosnode_restore_config, paxosnode_restore_copy] | absent_files }}"
+      paxos.twisted.paxos_files:
+        files: "{{ [paxosnode_trial_dir, paxosnode_restore_config, paxosnode_restore_copy] | paxos.twisted.absent_files }}"

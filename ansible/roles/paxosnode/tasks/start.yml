@@ -6,8 +6,8 @@
   when: cluster_is_restoring and not paxosnode_keeps_data and not ansible_check_mode
 
 - name: Mark the restore as finished
-  paxos_files:
-    files: "{{ [paxosnode_restore_marker] | absent_files }}"
+  paxos.twisted.paxos_files:
+    files: "{{ [paxosnode_restore_marker] | paxos.twisted.absent_files }}"
   when: cluster_is_restoring or (cluster_machine.facts.data.restoring | length > 0 and not cluster_plan.is_partial)
 
 - name: Initialize the data directory of a new node
@@ -17,7 +17,7 @@
   when: not cluster_machine.facts.data.has_log and not cluster_is_restoring
 
 - name: Start and enable the node
-  paxos_service:
+  paxos.twisted.paxos_service:
     layout: "{{ cluster_layout }}"
     name: "{{ cluster_unit }}"
     enabled: true
@@ -32,7 +32,7 @@
   ansible.builtin.include_tasks: membership.yml
   when:
     # After a failed scale.yml run, the configuration files may list a membership that the cluster has not committed.
-    - scale_members is defined or cluster_found | changes_members(cluster_config_content)
+    - scale_members is defined or cluster_found | paxos.twisted.changes_members(cluster_config_content)
     - not cluster_is_restoring
     - not ansible_check_mode
 
@@ -42,11 +42,11 @@
 
 # Without this record, hosts that have lost everything would look like new ones, and get an empty cluster.
 - name: Record the deployment on the controller
-  paxos_files:
+  paxos.twisted.paxos_files:
     files: [{path: "{{ cluster_deployment_record }}", content: "{{ {'cluster': cluster_name | string} | to_json }}\n"}]
   delegate_to: localhost
   vars:
-    ansible_connection: paxos_controller
+    ansible_connection: paxos.twisted.paxos_controller
   when: cluster_deployment_record is not exists
   register: paxosnode_recorded
   failed_when: false # a CI job may get the directory read-only, and the deployment must not stop halfway

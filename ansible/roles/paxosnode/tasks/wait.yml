@@ -3,7 +3,7 @@
   block:
     - name: Wait until the node is ready and has caught up
       ansible.builtin.include_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: poll
       vars:
         cluster_poll:
@@ -18,7 +18,7 @@
              else '' if cluster_response.json.caught_up else 'the node is catching up' }}
   rescue:
     - name: Read the end of the node's log
-      paxos_service:
+      paxos.twisted.paxos_service:
         layout: "{{ cluster_layout }}"
         name: "{{ cluster_unit }}"
         log_lines: 15

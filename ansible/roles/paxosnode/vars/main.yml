@@ -2,8 +2,8 @@
 paxosnode_as_user: "{{ ['runuser', '--user=' ~ paxosnode_user, '--'] if cluster_machine.facts.is_root else [] }}"
 paxosnode_certificate_files: >-
   {{ (cluster_trust + [paxosnode_cert | basename, paxosnode_key | basename])
-     | copy_files(cluster_secrets.path, cluster_node_certs, owner=paxosnode_user, group=paxosnode_user, mode='0400')
-     + [cluster_node_certs] | product(cluster_obsolete_trust) | map('path_join') | absent_files
+     | paxos.twisted.copy_files(cluster_secrets.path, cluster_node_certs, owner=paxosnode_user, group=paxosnode_user, mode='0400')
+     + [cluster_node_certs] | product(cluster_obsolete_trust) | map('path_join') | paxos.twisted.absent_files
      if cluster_security == 'tls' else [] }}
 paxosnode_config: "{{ cluster_config_content | from_yaml }}"
 # A hash of the node's configuration, release and unit. It is stored in the process environment, so a rerun after an
@@ -12,7 +12,7 @@ paxosnode_config: "{{ cluster_config_content | from_yaml }}"
 paxosnode_deployment: >-
   {{ (paxosnode_config | combine({'nodes': paxosnode_config.nodes | selectattr('id', 'equalto', paxosnode_id | int)}) | to_json
       ~ lookup('ansible.builtin.template', 'paxosnode.service.j2', template_vars={'paxosnode_deployment': ''})) | hash('sha256') | truncate(16, true, '') }}
-paxosnode_http: "http://{{ cluster_host.address | host_port(cluster_host.http_port) }}"
+paxosnode_http: "http://{{ cluster_host.address | paxos.twisted.host_port(cluster_host.http_port) }}"
 # All endpoints except the health checks require a client certificate.
 paxosnode_api_url: "{{ paxosnode_http | replace('http:', 'https:', 1) if cluster_security == 'tls' else paxosnode_http }}"
 paxosnode_cert: "{{ cluster_node_certs ~ '/node-' ~ paxosnode_id ~ '.crt' if cluster_security == 'tls' else '' }}"

@@ -22,6 +22,4 @@ prometheus_alertmanager_port: "{{ cluster_host.alertmanager_port }}"
 prometheus_alertmanager_config: "{{ prometheus_source_dir }}/alertmanager.yml"
 prometheus_user: "{{ cluster_layout.monitoring_account if prometheus_install_method == 'standalone' else 'prometheus' }}"
 prometheus_group: "{{ cluster_layout.monitoring_account if prometheus_install_method == 'standalone' else 'prometheus' }}"
-# cluster_source may hold only the Python packages. The checkout that contains this role is the fallback.
-prometheus_source_dir: >-
-  {{ (cluster_source if (cluster_source ~ '/prometheus') is directory else (role_path ~ '/../../..') | realpath) ~ '/prometheus' }}
+prometheus_source_dir: "{{ cluster_source_dir | paxos.twisted.resource_path('prometheus') }}"

@@ -1,14 +1,14 @@
 ---
 # The reload comes first, because its signal would kill a process that has only just restarted.
 - name: Reload Prometheus
-  paxos_service:
+  paxos.twisted.paxos_service:
     layout: "{{ cluster_layout }}"
     name: "{{ prometheus_unit }}"
     state: reloaded
   when: prometheus_install_method != 'existing'
 
 - name: Restart Prometheus
-  paxos_service:
+  paxos.twisted.paxos_service:
     layout: "{{ cluster_layout }}"
     name: "{{ prometheus_unit }}"
     state: restarted
@@ -21,13 +21,13 @@
   listen: Restart Alertmanager
 
 - name: Restart Alertmanager
-  paxos_service:
+  paxos.twisted.paxos_service:
     layout: "{{ cluster_layout }}"
     name: "{{ prometheus_alertmanager_unit }}"
     state: restarted
 
 - name: Restart the target discovery
-  paxos_service:
+  paxos.twisted.paxos_service:
     layout: "{{ cluster_layout }}"
     name: "{{ cluster_layout.units['paxos-targets'] }}"
     state: restarted

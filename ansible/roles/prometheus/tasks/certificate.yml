@@ -6,7 +6,7 @@
 
 - name: Prepare the certificates, unless the preflight checks have
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: secrets
   vars:
     cluster_needs_prometheus: true
@@ -14,9 +14,9 @@
 
 # Prometheus picks up a renewed certificate without a reload.
 - name: Copy the certificates and the private key
-  paxos_files:
+  paxos.twisted.paxos_files:
     files: >-
       {{ [{'path': prometheus_directory ~ '/certs', 'state': 'directory', 'group': prometheus_group, 'mode': '0750'}]
          + ['ca.crt', 'prometheus.crt', 'prometheus.key']
-           | copy_files(cluster_secrets.path, prometheus_directory ~ '/certs', group=prometheus_group, mode='0440') }}
+           | paxos.twisted.copy_files(cluster_secrets.path, prometheus_directory ~ '/certs', group=prometheus_group, mode='0440') }}
   when: cluster_security == 'tls'

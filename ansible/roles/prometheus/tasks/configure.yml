@@ -4,15 +4,15 @@
 
 # Prometheus reads these files while it runs, so it needs no reload.
 - name: Write the targets and the runbooks
-  paxos_files:
+  paxos.twisted.paxos_files:
     files:
-      - "{{ prometheus_directory | deployment_record(cluster_host.base_port) }}"
+      - "{{ prometheus_directory | paxos.twisted.deployment_record(cluster_host.base_port) }}"
       - {path: "{{ prometheus_directory }}/targets", state: directory, owner: "{{ prometheus_user }}"}
       - {path: "{{ prometheus_directory }}/targets/paxosnode.yml", content: "{{ lookup('ansible.builtin.template', 'targets-paxosnode.yml.j2') }}"}
       - {path: "{{ prometheus_directory }}/targets/machine.yml", content: "{{ lookup('ansible.builtin.template', 'targets-machine.yml.j2') }}"}
       - {path: "{{ prometheus_directory }}/targets/bankclient.yml", content: "{{ lookup('ansible.builtin.template', 'targets-bankclient.yml.j2') }}"}
       - {path: "{{ prometheus_directory }}/targets/alertmanager.yml", content: "{{ lookup('ansible.builtin.template', 'targets-alertmanager.yml.j2') }}"}
-      - {path: "{{ prometheus_directory }}/runbooks.d/runbooks.html", content: "{{ prometheus_docs_dir | render_runbooks }}"}
+      - {path: "{{ prometheus_directory }}/runbooks.d/runbooks.html", content: "{{ prometheus_docs_dir | paxos.twisted.render_runbooks }}"}
 
 - name: Find the installed rules
   ansible.builtin.import_tasks: find_rules.yml
@@ -20,13 +20,13 @@
     prometheus_rule_directories: ["{{ prometheus_directory }}/rules"]
 
 - name: Write the rules
-  paxos_files:
+  paxos.twisted.paxos_files:
     files: "{{ lookup('ansible.builtin.template', 'rule-files.yml.j2') | from_yaml }}"
   notify: Reload Prometheus
 
 # Scrape jobs and receivers can contain credentials.
 - name: Write Prometheus's configuration
-  paxos_files:
+  paxos.twisted.paxos_files:
     files:
       - path: "{{ prometheus_directory }}/prometheus.yml"
         secret: "{{ lookup('ansible.builtin.template', 'prometheus.yml.j2') }}"
@@ -41,24 +41,24 @@
   ansible.builtin.import_tasks: alertmanager.yml
 
 - name: Write the standalone Prometheus's unit
-  paxos_files:
+  paxos.twisted.paxos_files:
     files:
       - {path: "{{ prometheus_directory }}/data", state: directory, owner: "{{ prometheus_user }}", mode: "0700"}
-      - "{{ cluster_machine.facts | owner_check_file }}"
-      - "{{ prometheus_service | unit_file(cluster_machine.facts) }}"
+      - "{{ cluster_machine.facts | paxos.twisted.owner_check_file }}"
+      - "{{ prometheus_service | paxos.twisted.unit_file(cluster_machine.facts) }}"
   when: prometheus_is_standalone
   notify: Restart Prometheus
 
 - name: Write the target discovery's unit
-  paxos_files:
+  paxos.twisted.paxos_files:
     files:
-      - "{{ cluster_machine.facts | owner_check_file }}"
-      - "{{ prometheus_targets_service | unit_file(cluster_machine.facts) }}"
+      - "{{ cluster_machine.facts | paxos.twisted.owner_check_file }}"
+      - "{{ prometheus_targets_service | paxos.twisted.unit_file(cluster_machine.facts) }}"
   when: inventory_hostname in groups['clients']
   notify: Restart the target discovery
 
 - name: Write the configuration snippet for an existing server
-  paxos_files:
+  paxos.twisted.paxos_files:
     files: [{path: "{{ prometheus_directory }}/snippet.yml", secret: "{{ lookup('ansible.builtin.template', 'snippet.yml.j2') }}", mode: "0600"}]
   when: prometheus_install_method == 'existing'
 

@@ -10,7 +10,7 @@
     prometheus_rule_directories: [/etc/prometheus/rules, "{{ prometheus_existing_directory }}/rules"]
 
 - name: Remove the files for an existing server
-  paxos_remove:
+  paxos.twisted.paxos_remove:
     directories:
       - path: "{{ prometheus_existing_directory }}"
         files: "{{ prometheus_own_files + ['snippet.yml'] + prometheus_own_rules | map('relpath', prometheus_existing_directory) }}"
@@ -41,11 +41,11 @@
       loop: "{{ prometheus_packages }}"
 
     - name: Remove Alertmanager's configuration, which has the webhook's URL
-      paxos_files:
+      paxos.twisted.paxos_files:
         files: >-
-          {{ [prometheus_alertmanager_override, '/etc/prometheus/redact-urls.sh'] | absent_files
-             + ['/etc/prometheus/alertmanager.yml', '/etc/prometheus/alertmanager.yml~'] | absent_files
-             + [prometheus_alertmanager_override | dirname] | absent_files(if_empty=true) }}
+          {{ [prometheus_alertmanager_override, '/etc/prometheus/redact-urls.sh'] | paxos.twisted.absent_files
+             + ['/etc/prometheus/alertmanager.yml', '/etc/prometheus/alertmanager.yml~'] | paxos.twisted.absent_files
+             + [prometheus_alertmanager_override | dirname] | paxos.twisted.absent_files(if_empty=true) }}
       when: "'prometheus-alertmanager' in prometheus_packages"
 
     - name: Reload systemd
@@ -54,7 +54,7 @@
       when: "'prometheus-alertmanager' in prometheus_packages"
 
     - name: Purge the Prometheus and Alertmanager packages
-      paxos_apt:
+      paxos.twisted.paxos_apt:
         name: "{{ prometheus_packages }}"
         state: absent
         purge: true
@@ -62,9 +62,9 @@
 
 # On someone else's server, files with these names belong to its owner.
 - name: Remove the cluster's rules, targets and certificates
-  paxos_files:
+  paxos.twisted.paxos_files:
     files: >-
       {{ (prometheus_written_rules.stdout_lines | select('match', '/etc/prometheus/rules/')
-          + ['/etc/prometheus'] | product(prometheus_own_files) | map('path_join')) | absent_files
-         + ['/etc/prometheus/runbooks.d'] | absent_files(if_empty=true) }}
+          + ['/etc/prometheus'] | product(prometheus_own_files) | map('path_join')) | paxos.twisted.absent_files
+         + ['/etc/prometheus/runbooks.d'] | paxos.twisted.absent_files(if_empty=true) }}
   when: prometheus_state.managed

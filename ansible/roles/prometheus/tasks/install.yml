@@ -1,7 +1,7 @@
 ---
 # The flags are written first because the packages start their services, by default on every interface.
 - name: Write Prometheus's command-line flags
-  paxos_files:
+  paxos.twisted.paxos_files:
     files:
       - path: /etc/default/prometheus
         content: |
@@ -10,7 +10,7 @@
   notify: Restart Prometheus
 
 - name: Write Alertmanager's command-line flags
-  paxos_files:
+  paxos.twisted.paxos_files:
     files:
       - path: /etc/default/prometheus-alertmanager
         content: |
@@ -27,7 +27,7 @@
   notify: Restart Alertmanager
 
 - name: Install the Prometheus and Alertmanager packages
-  paxos_apt:
+  paxos.twisted.paxos_apt:
     name: [prometheus, prometheus-alertmanager]
     install_recommends: false
     state: latest # An installed version may be too old.

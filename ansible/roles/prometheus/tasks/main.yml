@@ -4,7 +4,7 @@
   when: prometheus_inspection is not defined
 
 - name: Check whether Prometheus can reach benchmarks on the controller
-  paxos_login:
+  paxos.twisted.paxos_login:
     host_address: "{{ cluster_host.address }}"
     callback_port: "{{ prometheus_controller_port }}"
   register: prometheus_login
@@ -17,7 +17,7 @@
 
 - name: Install the standalone servers
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: install_program
   vars:
     cluster_archive: "{{ prometheus_standalone_program }}"

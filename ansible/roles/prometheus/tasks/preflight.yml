@@ -28,7 +28,7 @@
 
 - name: Check the version of the Prometheus package
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: preflight_package
   vars:
     cluster_packaged_service: prometheus
@@ -40,9 +40,9 @@
     msg: "{{ prometheus_syntax_problems | join('; ') }}. No changes were made."
   vars:
     prometheus_syntax_problems: >-
-      {{ prometheus_source_dir | syntax_problems('**/*.yml')
-         + (prometheus_alertmanager_text | text_syntax_problems(prometheus_alertmanager_file)
-            or [prometheus_alertmanager_text | alertmanager_problem] | select | map('regex_replace', '^', 'prometheus_alertmanager_config ')
+      {{ prometheus_source_dir | paxos.twisted.syntax_problems('**/*.yml')
+         + (prometheus_alertmanager_text | paxos.twisted.text_syntax_problems(prometheus_alertmanager_file)
+            or [prometheus_alertmanager_text | paxos.twisted.alertmanager_problem] | select | map('regex_replace', '^', 'prometheus_alertmanager_config ')
             if prometheus_has_alertmanager else []) }}
   when: prometheus_syntax_problems | length > 0
 
@@ -55,7 +55,7 @@
 
 - name: Check the standalone servers
   ansible.builtin.include_role:
-    name: cluster
+    name: paxos.twisted.cluster
     tasks_from: preflight_program
   vars:
     cluster_archive: "{{ prometheus_standalone_program }}"

@@ -1,8 +1,8 @@
 ---
 - name: Check the webhook's URL
   ansible.builtin.fail:
-    msg: "prometheus_alert_webhook {{ prometheus_webhook | webhook_problem }}. No changes were made."
-  when: prometheus_webhook | length > 0 and prometheus_webhook | webhook_problem | length > 0
+    msg: "prometheus_alert_webhook {{ prometheus_webhook | paxos.twisted.webhook_problem }}. No changes were made."
+  when: prometheus_webhook | length > 0 and prometheus_webhook | paxos.twisted.webhook_problem | length > 0
 
 - name: Refuse a webhook that would get no alerts
   ansible.builtin.fail:

@@ -18,7 +18,7 @@
   ansible.builtin.meta: flush_handlers
 
 - name: Enable and start the monitoring services
-  paxos_service:
+  paxos.twisted.paxos_service:
     layout: "{{ cluster_layout }}"
     name: >-
       {{ ([prometheus_unit] if prometheus_install_method != 'existing' else [])
@@ -31,4 +31,4 @@
   ansible.builtin.file:
     path: "{{ item }}"
     state: absent
-  loop: "{{ [prometheus_program, prometheus_alertmanager_program] | map('superseded_archives', cluster_machine.facts) | flatten }}"
+  loop: "{{ [prometheus_program, prometheus_alertmanager_program] | map('paxos.twisted.superseded_archives', cluster_machine.facts) | flatten }}"

@@ -11,7 +11,7 @@
   ansible.builtin.import_tasks: preflight_webhook.yml
 
 - name: Find out how the controller reaches the host
-  paxos_login:
+  paxos.twisted.paxos_login:
   register: prometheus_login
   check_mode: false
 

@@ -11,7 +11,7 @@
   block:
     - name: Wait until the hosts are scraped
       ansible.builtin.import_role:
-        name: cluster
+        name: paxos.twisted.cluster
         tasks_from: poll
       vars:
         cluster_poll:

@@ -1,6 +1,6 @@
 ---
 - name: Check that alerts are delivered
-  paxos_alertmanager:
+  paxos.twisted.paxos_alertmanager:
     port: "{{ prometheus_alertmanager_port }}"
     prometheus_port: "{{ prometheus_port }}"
     config: "{{ prometheus_alertmanager_directory }}/alertmanager.yml"

@@ -30,15 +30,15 @@ prometheus_flags:
   - --web.user-assets={{ prometheus_directory }}/runbooks.d
   - --storage.tsdb.retention.time={{ prometheus_retention }}
   - --storage.tsdb.retention.size={{ prometheus_retention_size }}
-prometheus_url: http://{{ (cluster_host.address if prometheus_listen_address == '0.0.0.0' else '127.0.0.1') | host_port(prometheus_port) }}
-# The URL in notifications. An operator reaches a private server through the tunnel that filter_plugins/tunnel.py plans.
+prometheus_url: http://{{ (cluster_host.address if prometheus_listen_address == '0.0.0.0' else '127.0.0.1') | paxos.twisted.host_port(prometheus_port) }}
+# The URL in notifications. An operator reaches a private server through the tunnel that plugins/filter/tunnel.py plans.
 prometheus_link: >-
   {{ 'http://127.0.0.1:%d' | format(cluster_tunnel_port | int + 1)
      if prometheus_listen_address == '127.0.0.1' and prometheus_is_remote else prometheus_url }}
 prometheus_is_remote: "{{ prometheus_login.command | default([]) | length > 0 }}"
 prometheus_runbook_path: /user/runbooks.html
 prometheus_docs_dir: >-
-  {{ prometheus_source_dir ~ '/../docs' if (prometheus_source_dir ~ '/../docs/runbooks.md') is file else cluster_repository ~ '/docs' }}
+  {{ prometheus_source_dir ~ '/../docs' if (prometheus_source_dir ~ '/../docs/runbooks.md') is file else 'guides' | paxos.twisted.project_path }}
 prometheus_unit: "{{ 'prometheus.service' if prometheus_is_managed else cluster_layout.units['paxos-prometheus'] }}"
 prometheus_is_standalone: "{{ prometheus_install_method == 'standalone' }}"
 prometheus_program:
@@ -47,7 +47,7 @@ prometheus_program:
   checksum: "{{ prometheus_checksum }}"
   binary: "{{ prometheus_binary }}"
   port: "{{ prometheus_port }}"
-prometheus_executable: "{{ prometheus_binary or prometheus_program | archive_dir(cluster_layout) ~ '/prometheus' }}"
+prometheus_executable: "{{ prometheus_binary or prometheus_program | paxos.twisted.archive_dir(cluster_layout) ~ '/prometheus' }}"
 # A release archive has its checking tool next to the server. If it is missing there, this command accepts every file.
 prometheus_optional_tool: sh -c 'test ! -x "$0" || exec "$0" "$@"'
 prometheus_promtool: >-
@@ -65,7 +65,8 @@ prometheus_alertmanager_wrapper:
   path: "{{ prometheus_alertmanager_directory }}/redact-urls.sh"
   content: "{{ lookup('ansible.builtin.file', 'redact-urls.sh', rstrip=false) }}"
 prometheus_alertmanager_url: >-
-  http://{{ (cluster_host.address if prometheus_alertmanager_listen_address == '0.0.0.0' else '127.0.0.1') | host_port(prometheus_alertmanager_port) }}
+  http://{{ (cluster_host.address if prometheus_alertmanager_listen_address == '0.0.0.0' else '127.0.0.1')
+     | paxos.twisted.host_port(prometheus_alertmanager_port) }}
 prometheus_alertmanager_link: >-
   {{ 'http://127.0.0.1:%d' | format(cluster_tunnel_port | int + 2)
      if prometheus_alertmanager_listen_address == '127.0.0.1' and prometheus_is_remote else prometheus_alertmanager_url }}
@@ -79,7 +80,8 @@ prometheus_alertmanager_program:
   checksum: "{{ prometheus_alertmanager_checksum }}"
   binary: "{{ prometheus_alertmanager_binary }}"
   port: "{{ prometheus_alertmanager_port }}"
-prometheus_alertmanager_executable: "{{ prometheus_alertmanager_binary or prometheus_alertmanager_program | archive_dir(cluster_layout) ~ '/alertmanager' }}"
+prometheus_alertmanager_executable: >-
+  {{ prometheus_alertmanager_binary or prometheus_alertmanager_program | paxos.twisted.archive_dir(cluster_layout) ~ '/alertmanager' }}
 prometheus_alertmanager_service:
   name: paxos-alertmanager
   description: Alertmanager for Paxos-Twisted cluster {{ cluster_name }}
@@ -96,10 +98,10 @@ prometheus_standalone_programs: >-
 prometheus_alertmanager_file: >-
   {{ prometheus_alertmanager_config if prometheus_alertmanager_config is string else prometheus_source_dir ~ '/alertmanager.yml' }}
 prometheus_alertmanager_text: "{{ lookup('ansible.builtin.file', prometheus_alertmanager_file) | regex_replace('^\uFEFF', '') }}"
-prometheus_rule_files: "{{ (prometheus_source_dir ~ '/rules') | list_files('*.yml') }}"
+prometheus_rule_files: "{{ (prometheus_source_dir ~ '/rules') | paxos.twisted.list_files('*.yml') }}"
 prometheus_config: >-
   {{ lookup('ansible.builtin.file', prometheus_source_dir ~ '/prometheus.yml')
-     | adapt_prometheus_config(prometheus_directory, use_tls=cluster_security == 'tls') }}
+     | paxos.twisted.adapt_prometheus_config(prometheus_directory, use_tls=cluster_security == 'tls') }}
 prometheus_state: "{{ prometheus_inspection.stdout | from_yaml }}"
 prometheus_alertmanager_state: "{{ prometheus_alertmanager_inspection.stdout | from_yaml }}"
 prometheus_service:
