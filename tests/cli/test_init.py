@@ -168,3 +168,25 @@ def test_ansible_reads_every_value_as_it_was_typed() -> None:
     nodes = {f"node{i}": {"ansible_host": host, "paxosnode_id": i, **shared} for i, host in enumerate(hosts, 1)}
     assert inventory["_meta"]["hostvars"] == {**nodes, "monitor": {"ansible_host": "fd00::1", **shared}}
     assert inventory["paxosnodes"]["hosts"] == list(nodes)
+
+
+@pytest.mark.ansible
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ["localhost", "--no-sudo"],
+        ["no", "0x10", "1:2:3:4:5:6:7:8", "--monitor", "no", "--name", "010"],
+        [*(f"192.0.2.{number}" for number in range(1, 10)), "--monitor", "[fd00::1]", "--name", "a" * 63],
+    ],
+)
+def test_playbooks_accept_the_inventory(arguments: list[str]) -> None:
+    init(*arguments)
+    assert "node1" in run("ansible-playbook", "paxos.twisted.check_inventory").partition("PLAY RECAP")[2]
+
+
+@pytest.mark.ansible
+@pytest.mark.integration
+def test_generated_playbooks_import_those_of_the_collection() -> None:
+    init(*NODES)
+    run("ansible-playbook", "--syntax-check", "deploy.yml", "failover_test.yml")
