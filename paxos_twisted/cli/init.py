@@ -35,7 +35,7 @@ OVERRIDING_VARIABLES: Final = ("ANSIBLE_CONFIG", "ANSIBLE_INVENTORY")
 @click.option("--name", default="lab", show_default=True, metavar="CLUSTER", help="The cluster's name.")
 @click.option("--no-sudo", is_flag=True, help="Deploy without root, into the user's home directory.")
 def init(hosts: tuple[str, ...], user: str, monitor: str | None, directory: Path, name: str, no_sudo: bool) -> None:
-    """Create a directory from which Ansible deploys a cluster.
+    """Create a deployment directory for Ansible.
 
     Each HOST is the name or IP address of one of 1, 3, 5, 7 or 9 nodes. The command writes an inventory, ansible.cfg,
     deploy.yml and failover_test.yml, and adds to .gitignore. It contacts no host and overwrites no file. The playbooks

@@ -36,10 +36,10 @@ def read_tree() -> dict[str, bytes]:
     return {str(path): path.read_bytes() for path in Path().rglob("*") if path.is_file()}
 
 
-def run(*command: str) -> str:
+def run(*command: str, may_warn: bool = False) -> str:
     result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
-    assert "WARNING" not in result.stdout + result.stderr
+    assert may_warn or "WARNING" not in result.stdout + result.stderr
     return result.stdout
 
 
@@ -189,4 +189,6 @@ def test_playbooks_accept_the_inventory(arguments: list[str]) -> None:
 @pytest.mark.integration
 def test_generated_playbooks_import_those_of_the_collection() -> None:
     init(*NODES)
-    run("ansible-playbook", "--syntax-check", "deploy.yml", "failover_test.yml")
+    # Ansible warns of the groups that the playbooks create while they run.
+    output = run("ansible-playbook", "--list-hosts", "deploy.yml", "failover_test.yml", may_warn=True)
+    assert ["node3" in plays for plays in output.split("playbook: ")[1:]] == [True, True]
