@@ -51,6 +51,7 @@ def prometheus_sd(options: GlobalOptions, file: Path) -> None:
     """
     config = options.config()
     last_error = ""
+    is_first_poll = True
     while True:
         previous_error, last_error = last_error, ""
         current = read_targets(file, config.shared.cluster)
@@ -66,10 +67,12 @@ def prometheus_sd(options: GlobalOptions, file: Path) -> None:
                 replace_file(file, render_targets(config.shared.cluster, targets).encode())
             except OSError as error:
                 fail(f"{file}: {error.strerror}")
+        if targets != current or is_first_poll:
             removed = [
                 f"; removed node {node} at {http}" for node, http in current.items() if targets.get(node) != http
             ]
             click.echo(f"{file}: nodes {', '.join(map(str, sorted(targets)))}{''.join(removed)}", err=True)
+        is_first_poll = False
         time.sleep(POLL_INTERVAL_S)
 
 
