@@ -68,7 +68,7 @@ def link_runbooks(rules: str, url: str) -> str:
         link = json.dumps(f"{url}#{anchor}", ensure_ascii=False)
         return f'{indent}runbook_url: {link}\n{indent}runbook_command: "paxosctl guide runbooks {anchor}"'
 
-    return re.sub(r'(?m)^( +)runbook_url: "[^#"]*#(\w+)"$', replace, rules)
+    return re.sub(r'(?m)^( +)runbook_url: "[^#"]*#(paxos\w+)"$', replace, rules)
 
 
 def render_prometheus_files(directory: Path, site: Site, *, use_tls: bool) -> dict[str, str]:

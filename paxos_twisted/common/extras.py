@@ -1,8 +1,10 @@
 """Advice on installing an optional dependency, which depends on the tool that installed this project."""
 
+import shlex
 import sys
 from importlib.util import find_spec
 from pathlib import Path
+lazy from importlib import metadata
 
 
 def describe_installation(extra: str) -> str:
@@ -20,4 +22,16 @@ def describe_installation(extra: str) -> str:
         installer = f"uv pip install --python {sys.executable}"
     else:
         installer = f"{sys.executable} -m pip install"
+    if origin := _find_origin():
+        return f"run: {installer} {shlex.quote(f'paxos-twisted[{extra}] @ {origin}')}"
     return f"in the project's directory, run: {installer} '.[{extra}]'"
+
+
+def _find_origin() -> str:
+    """Return the URL of the wheel or the commit that was installed, or "" if it was a directory or is unknown."""
+    distribution = next(iter(metadata.distributions(name="paxos-twisted")), None)
+    origin = distribution.origin if distribution else None
+    if origin is None or hasattr(origin, "dir_info"):
+        return ""
+    vcs = getattr(origin, "vcs_info", None)
+    return f"{vcs.vcs}+{origin.url}@{vcs.commit_id}" if vcs else str(origin.url)

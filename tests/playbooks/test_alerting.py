@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
+from paxos_twisted.admin.runbook_page import render_runbooks
 from paxos_twisted_lab.local.ports import allocate_ports
 from prometheus.servers import _run_server, find_program
 from tests.playbooks.test_inventory_checks import load_module
@@ -19,7 +20,6 @@ from tests.playbooks.webhook import HANG, SECRET, run_webhook
 pytestmark = [pytest.mark.stage("checks"), pytest.mark.requires("amtool")]
 
 alerting = load_module(ANSIBLE / "plugins/filter/alerting.py")
-runbooks = load_module(ANSIBLE / "plugins/filter/runbooks.py")
 module = load_module(ANSIBLE / "plugins/modules/paxos_alertmanager.py")
 
 SHIPPED = (ANSIBLE.parent / "prometheus/alertmanager.yml").read_text()
@@ -170,7 +170,7 @@ def test_silence_is_named_with_the_command_that_ends_it(tmp_path: Path) -> None:
 
 
 def test_every_link_to_the_runbooks_and_within_them_has_a_target() -> None:
-    page = runbooks.render_runbooks(str(ANSIBLE.parent / "docs"))
+    page = render_runbooks(str(ANSIBLE.parent / "docs"))
     rules = (ANSIBLE.parent / "prometheus/rules/paxos-alerts.yml").read_text()
     from_alerts = set(re.findall(r'runbook_url: "[^#"]*#(paxos\w+)"', rules))
     assert len(from_alerts) == rules.count("- alert:")

@@ -19,6 +19,7 @@ from typing import Any
 import psutil
 import pytest
 
+from paxos_twisted.admin.monitoring_files import adapt_prometheus_config
 from tests.playbooks.test_inventory_checks import ANSIBLE, load_module
 
 pytestmark = [pytest.mark.ansible, pytest.mark.skipif(sys.platform != "linux", reason="the modules run on Linux")]
@@ -176,9 +177,7 @@ def test_configuration_without_a_deployment_record_is_obsolete(
 
 @pytest.mark.parametrize("use_tls", [True, False])
 def test_prometheus_configuration_follows_the_cluster(use_tls: bool) -> None:
-    config = host_files.adapt_prometheus_config(
-        (ANSIBLE.parent / "prometheus/prometheus.yml").read_text(), "/p", use_tls
-    )
+    config = adapt_prometheus_config((ANSIBLE.parent / "prometheus/prometheus.yml").read_text(), "/p", use_tls)
     job = config["scrape_configs"][0]
     assert config["rule_files"] + job["file_sd_configs"][0]["files"] == ["/p/rules/*.yml", "/p/targets/paxosnode*.yml"]
     expected = ("https", "/p/certs/ca.crt") if use_tls else (None, None)

@@ -3,11 +3,9 @@
 import base64
 import hashlib
 import json
-import posixpath
 import re
 import tarfile
 from collections.abc import Iterable, Mapping
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -202,22 +200,6 @@ def obsolete_programs(facts: Facts, release: str, interpreter: str) -> list[str]
     ]
 
 
-def adapt_prometheus_config(text: str, directory: str, use_tls: bool) -> dict[str, Any]:
-    """Parse a prometheus.yml, and resolve its jobs' and rules' paths so that it can be merged into another one."""
-    config: dict[str, Any] = yaml.safe_load(text)
-    resolve = partial(posixpath.join, directory)
-    config["rule_files"] = list(map(resolve, config["rule_files"]))
-    for job in config["scrape_configs"]:
-        for discovery in job.get("file_sd_configs", []):
-            discovery["files"] = list(map(resolve, discovery["files"]))
-        if not use_tls:
-            job.pop("scheme", None)
-            job.pop("tls_config", None)
-        tls = job.get("tls_config", {})
-        tls.update({key: resolve(value) for key, value in tls.items() if key.endswith("_file")})
-    return config
-
-
 def self_signed_pem(_: object) -> str:
     """Return a new private key and its certificate, with which a node exporter serves HTTPS."""
     return make_self_signed_pem().decode()
@@ -254,7 +236,6 @@ class FilterModule:
             has_archived_file,
             locked_python_archive,
             obsolete_programs,
-            adapt_prometheus_config,
             self_signed_pem,
             certificate_fingerprints,
         )
