@@ -34,7 +34,11 @@
           `paxosctl init` creates such a directory.
           {% endif %}
           {% if 'root' | paxos.twisted.project_path | paxos.twisted.is_source_tree %}
-          To use the virtual lab, run `make lab`, then pass -i {{ ('collection' | paxos.twisted.project_path ~ '/inventories/virtual') | relpath }}
+          {% set ansible_dir = 'collection' | paxos.twisted.project_path %}
+          {% if not ansible_config_file %}
+          To use the clone's own inventory, run: export ANSIBLE_CONFIG={{ (ansible_dir ~ '/ansible.cfg') | quote }}
+          {% endif %}
+          To use the virtual lab, run `make lab`, then pass -i {{ (ansible_dir ~ '/inventories/virtual') | relpath }}
           {% endif %}
       vars:
         preflight_problem: >-

@@ -12,7 +12,7 @@ import yaml
 
 from paxos_twisted.admin.runbook_page import render_runbooks
 from paxos_twisted_lab.local.ports import allocate_ports
-from prometheus.servers import _run_server, find_program
+from prometheus.servers import find_program, run_server
 from tests.playbooks.test_inventory_checks import load_module
 from tests.playbooks.test_playbooks import ANSIBLE
 from tests.playbooks.webhook import HANG, SECRET, run_webhook
@@ -98,7 +98,7 @@ def run_alertmanager(directory: Path, url: str, config: str = SHIPPED) -> Iterat
         except OSError as error:
             raise ConnectionError from error
 
-    with _run_server(command, log, probe):
+    with run_server(command, log, probe):
         yield SimpleNamespace(port=port, path=path, send_test=send_test)
     assert SECRET not in log.read_text()
 

@@ -188,7 +188,8 @@ def test_dead_cluster_with_an_unreachable_host_yields_one_private_archive(tmp_pa
     (tmp_path / "hosts.json").write_text(json.dumps(inventory))
     output = run(find_program("ansible-playbook"), "-i", str(tmp_path / "hosts.json"), "collect.yml", code=0)
     assert "changed=1" not in output
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["hosts.json", "out.tar.gz", "ssh"]
+    assert sorted(path.name for path in tmp_path.iterdir()) == [".paxos", "hosts.json", "out.tar.gz", "ssh"]
+    assert [path.name for path in (tmp_path / ".paxos").iterdir()] == [".gitignore"]
     assert (tmp_path / "out.tar.gz").stat().st_mode & 0o077 == 0
     with tarfile.open(tmp_path / "out.tar.gz") as archive:
         files = {member.name: archive.extractfile(member).read().decode() for member in archive}

@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 import sys
+import tarfile
 import zipfile
 from pathlib import Path
 
@@ -14,7 +15,8 @@ from packaging.version import Version
 
 from paxos_twisted import __version__
 from tests.environments import build_wheel, commit_all, copy_repository, install_wheel
-from tests.playbooks.test_playbooks import ANSIBLE, PLAYBOOKS, ROLES, list_plays, read_yaml, role_options
+from tests.playbooks.test_playbooks import ANSIBLE, PLAYBOOKS, ROLES, find_program, list_plays, read_yaml, role_options
+from tests.playbooks.test_playbooks import run as run_program
 
 pytestmark = pytest.mark.ansible
 
@@ -104,6 +106,23 @@ def test_wheel_has_every_file_of_the_roles_and_plugins(clone, wheel):
             assert archive.read(f"ansible_collections/paxos/twisted/{name}") == (clone / "ansible" / name).read_bytes()
 
 
+def test_source_archive_gives_the_same_wheel(clone, tmp_path):
+    subprocess.run([sys.executable, "-m", "hatchling", "build", "-t", "sdist", "-d", tmp_path], cwd=clone, check=True)
+    (archive,) = tmp_path.glob("*.tar.gz")
+    with tarfile.open(archive) as tar:
+        tar.extractall(tmp_path / "unpacked")
+    (tree,) = (tmp_path / "unpacked").iterdir()
+    assert build_wheel(tree, tmp_path / "a").read_bytes() == build_wheel(clone, tmp_path / "b").read_bytes()
+
+
+def test_installed_collection_passes_the_lint_of_its_metadata(wheel, tmp_path):
+    """test_playbooks.py lints the playbooks and the roles."""
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(tmp_path)
+    lint = find_program("ansible-lint"), "--nocolor", "galaxy.yml", "meta/runtime.yml"
+    assert "'production'" in run_program(*lint, code=0, cwd=tmp_path / "ansible_collections/paxos/twisted")
+
+
 def test_installed_playbooks_pass_the_syntax_check(installed, inventory, tmp_path):
     names = [f"paxos.twisted.{Path(name).stem}" for name in PLAYBOOKS]
     assert "verify_backup" in run(installed, "playbook", "-i", inventory, "--syntax-check", *names, cwd=tmp_path)
@@ -126,7 +145,10 @@ def test_files_are_beside_the_inventory_and_hidden_from_git_and_ansible(installe
 
 
 def test_relative_paths_start_in_the_deployment_directory(installed, inventory, tmp_path):
-    paths, _ = find_paths(installed, inventory, tmp_path, "-e", "cluster_deployment_dir=../site cluster_cert_dir=ca")
+    link = tmp_path / "elsewhere/inventory"
+    link.parent.mkdir()
+    link.symlink_to(inventory)
+    paths, _ = find_paths(installed, link, tmp_path, "-e", "cluster_deployment_dir=../site cluster_cert_dir=ca")
     assert paths == [tmp_path / "site/ca", tmp_path / "site/backups/lab", tmp_path / "site/reports"]
 
 
@@ -151,6 +173,31 @@ def test_files_that_a_clone_has_for_another_inventory_are_used_until_they_are_mo
     assert paths[:2] == [inventory / ".paxos/secrets/lab", inventory / ".paxos/backups/lab"]
     assert all((directory / "file").exists() for directory in paths[:2])
     assert "WARNING" not in output
+
+
+def test_deployment_directory_neither_adopts_nor_replaces_other_secrets(clone, inventory, tmp_path):
+    old = clone / "ansible/.secrets" / f"{inventory.name}-lab"
+    old.mkdir(parents=True)
+    (old / "ca.key").touch()
+    args = "-i", inventory, "paxos.twisted.check_inventory", "-e", "cluster_deployment_dir=.."
+    collections = str(clone / "ansible/collections")
+    output = run(sys.executable, "playbook", *args, cwd=tmp_path, code=2, ANSIBLE_COLLECTIONS_PATH=collections)
+    assert f"mv {old} {tmp_path}/secrets/lab" in output
+
+
+def test_monitoring_settings_can_be_in_the_deployment_directory(installed, inventory, tmp_path):
+    (tmp_path / "site").mkdir()
+    for name in "routes", "password":
+        (tmp_path / "site" / name).write_text(f"own {name}")
+    tasks = [{"import_role": {"name": f"paxos.twisted.{role}"}, "when": False} for role in ("prometheus", "grafana")]
+    tasks.append({"debug": {"msg": "{{ prometheus_alertmanager_text }}, {{ grafana_admin_password }}"}})
+    (tmp_path / "site.yml").write_text(yaml.safe_dump([{"hosts": "all", "gather_facts": False, "tasks": tasks}]))
+    variables = (
+        "cluster_deployment_dir=../site prometheus_alertmanager_config=routes grafana_admin_password_file=password"
+    )
+    assert "own routes, own password" in run(
+        installed, "playbook", "-i", inventory, "site.yml", "-e", variables, cwd=tmp_path
+    )
 
 
 def test_installed_package_finds_the_files_of_an_inventory_in_a_clone(installed, clone, tmp_path):

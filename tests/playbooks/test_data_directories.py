@@ -70,7 +70,7 @@ def test_only_a_database_counts_as_data_that_was_set_aside(tmp_path):
 def test_lost_majority_is_not_sent_to_join_without_a_quorum():
     survivor = owned_by(1) | {"config": "nodes: [{id: 1}, {id: 2}, {id: 3}]"}
     (problem,) = paxos.start_problems({"node1": survivor, "node2": NEW_HOST, "node3": NEW_HOST}, [], IDS)
-    assert problem.index("restore.yml") < problem.index("Recover from quorum loss") < problem.index("scale.yml")
+    assert problem.index("twisted.restore") < problem.index("recover-from-quorum-loss") < problem.index("twisted.scale")
 
 
 def test_restore_keeps_only_what_it_has_finished_from_the_same_backup():

@@ -94,7 +94,7 @@ def test_ignored_configuration_is_explained(tmp_path: Path) -> None:
     tmp_path.chmod(0o777)
     output = run_playbook(str(ROOT / "deploy.yml"), code=2, cwd=tmp_path)
     assert f"export ANSIBLE_CONFIG={ANSIBLE}/ansible.cfg" in output
-    assert "edit ansible/inventories" not in output
+    assert "Edit the inventory" not in output
 
 
 @pytest.mark.ansible

@@ -674,7 +674,7 @@ def test_new_and_intact_clusters_may_start() -> None:
 def test_member_without_data_requires_explicit_replacement() -> None:
     (problem,) = paxos.start_problems(with_data("node1", "node3"), [], IDS)
     assert problem.startswith("node2 has no data, but node1 and node3 have data.")
-    assert problem.endswith("ansible/replace.yml -e replace_node=node2")
+    assert problem.endswith("paxos.twisted.replace -e replace_node=node2")
 
 
 def test_suggested_command_names_the_inventories_in_use() -> None:
@@ -686,7 +686,7 @@ def test_suggested_command_names_the_inventories_in_use() -> None:
 
 def test_multiple_empty_members_get_a_working_suggestion() -> None:
     (problem,) = paxos.start_problems(with_data("node1"), [], IDS)
-    assert problem.endswith("""scale.yml -e '{"paxosnode_init_hosts": ["node2", "node3"]}'""")
+    assert problem.endswith("""paxos.twisted.scale -e '{"paxosnode_init_hosts": ["node2", "node3"]}'""")
     assert paxos.start_problems(with_data("node1"), ["node2", "node3"], IDS) == []
 
 

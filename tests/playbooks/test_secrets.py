@@ -43,8 +43,7 @@ class Controller:
         nodes = [{"id": node, "names": []} for node in (1, 2)]
         arguments = {"directory": str(self.certs), "cluster": "lab", "nodes": nodes, "users": ["operator"]} | arguments
         tasks = [
-            {"import_role": {"name": "cluster", "tasks_from": "cleanup"}, "when": False},  # This loads its plugins.
-            {"paxos_secrets": arguments, "register": "secrets"},
+            {"paxos.twisted.paxos_secrets": arguments, "register": "secrets"},
             {"command": f"cp -rT {{{{ secrets.path }}}} {self.directory}/installed"},
             {"shell": f"kill -KILL $(cat {self.directory}/pid)", "when": code == -signal.SIGKILL},
         ]

@@ -143,5 +143,5 @@ def test_no_playbook_restarts_a_node_that_has_lost_its_files(data):
     ):
         assert ["Stop no node before you have run `paxosctl backup FILE`" in text for text in problems] == [True]
     one = make_stranded("node2", **data)
-    assert paxos.start_problems(one, [], IDS)[0].endswith("replace.yml -e replace_node=node2")
+    assert paxos.start_problems(one, [], IDS)[0].endswith("paxos.twisted.replace -e replace_node=node2")
     assert paxos.start_problems(one, [], IDS, "node2") == []

@@ -14,6 +14,9 @@ from paxos_twisted.common.bundle import GUIDES_DIR, RESOURCE_DIR
 HIDDEN_DIR: Final = ".paxos"
 """The default directory beside an inventory. In an inventory directory, Ansible would parse a visible one."""
 
+KEPT_KINDS: Final = ("secrets", "backups")
+"""The files of a deployment that later runs need."""
+
 
 class Deployment(TypedDict):
     """The default locations of a deployment's files."""
@@ -23,7 +26,7 @@ class Deployment(TypedDict):
     backups: str
     reports: str
     hidden: str  # The directory that must hide itself from Git, or "".
-    moves: dict[str, str]  # The directories that are still in the clone, with the commands that move them.
+    moves: dict[str, str]  # For each of `KEPT_KINDS` that is in another default location, the command that moves it.
 
 
 def project_path(name: str) -> str:
@@ -55,28 +58,32 @@ def locate_deployment(inventory_dir: str, deployment_dir: str, playbook_dir: str
         playbook_dir: The directory of the running playbook, which may be the user's own.
         cluster: The name of the cluster.
     """
-    inventory = Path(inventory_dir)
-    home_clone = next(filter(_is_clone, inventory.resolve().parents), None)
+    inventory = Path(inventory_dir).resolve()
+    home_clone = next(filter(_is_clone, inventory.parents), None)
     clone = home_clone or (None if project.IS_INSTALLED else project.PROJECT_DIR)
-    name = f"{inventory.name}-{cluster}"
+    name = f"{Path(inventory_dir).name}-{cluster}"
     in_clone = {"secrets": clone / "ansible/.secrets" / name, "backups": clone / "backups" / name} if clone else {}
+    beside_inventory = {kind: inventory / HIDDEN_DIR / kind / cluster for kind in KEPT_KINDS}
 
     if deployment_dir:
-        root = Path(os.path.normpath(inventory / Path(deployment_dir).expanduser()))
+        root = (inventory / Path(deployment_dir).expanduser()).resolve()
         base = root
+        paths = {kind: root / kind / cluster for kind in KEPT_KINDS}
     else:
         root = home_clone or inventory / HIDDEN_DIR
         default_base = clone / "ansible" if clone else inventory
         base = default_base if _is_collection_playbook_dir(playbook_dir) else Path(playbook_dir)
-    paths = {kind: root / kind / cluster for kind in ("secrets", "backups")}
-    if home_clone and not deployment_dir:
-        paths |= in_clone
+        paths = dict(in_clone if home_clone else beside_inventory)
 
-    moves = {}
-    for kind, old in in_clone.items():
-        if _has_files(old) and not _has_files(new := paths[kind]):
-            paths[kind] = old
-            moves[str(old)] = _describe_move(old, new)
+    strays = {
+        kind: old
+        for kind, old in [*in_clone.items(), *beside_inventory.items()]
+        if _has_files(old) and not _has_files(paths[kind])
+    }
+    moves = {kind: _describe_move(old, paths[kind]) for kind, old in strays.items()}
+    # Many deployment directories have an inventory of the same name, so those in a clone may be another cluster's.
+    if not deployment_dir:
+        paths |= strays
     return {
         "base": str(base),
         "secrets": str(paths["secrets"]),

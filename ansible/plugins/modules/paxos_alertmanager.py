@@ -38,7 +38,7 @@ options:
 
 TEST_RECEIVER = "paxos-webhook-test"
 RETRY_PERIOD_S = 10
-"""The receiver and the `group_interval` of the test's route in filter_plugins/alerting.py."""
+"""The receiver and the `group_interval` of the test's route in plugins/filter/alerting.py."""
 
 STARTUP_TIMEOUT_S = 20
 REQUEST_TIMEOUT_S = 10

@@ -66,8 +66,7 @@ def test_installation_waits_for_the_apt_lock(run: Run, tmp_path: Path) -> None:
     run_on_monitor(run, f'systemd-run --quiet --unit=holder python3 -c "{hold}"')
     run_on_monitor(run, "until lslocks | grep -q lists/lock; do sleep 0.1; done")
     tasks = [
-        {"import_role": {"name": "cluster", "tasks_from": "cleanup"}, "when": False},  # This loads its plugins.
-        {"paxos_apt": {"name": "python3-apt", "update_cache": True}},
+        {"paxos.twisted.paxos_apt": {"name": "python3-apt", "update_cache": True}},
     ]
     (tmp_path / "apt.yml").write_text(json.dumps([{"hosts": "monitor", "become": True, "tasks": tasks}]))
     run(*playbook(str(tmp_path / "apt")))

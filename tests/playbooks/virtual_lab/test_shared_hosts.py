@@ -310,7 +310,7 @@ def test_interrupted_restore_of_a_fetched_backup_resumes(run: Run, bob: Group, t
     directories = {host: f"~bob/.local/state/paxos-twisted/lab/{host}" for host in NODES}
     for host, base in directories.items():
         run_as_root(run, host, f"runuser -u bob {base}/daemonctl stop paxosnode && rm -r {base}/state/data")
-    assert "restore.yml" in bob.play("deploy", code=2)
+    assert "paxos.twisted.restore" in bob.play("deploy", code=2)
     restore = ("restore", "--tags", "nodes", "-e", f"paxosnode_restore_from={os.path.relpath(backup, ANSIBLE)}")
     run_as_root(run, "node3", f"touch {directories['node3']}/state/data")  # The restore fails on this host.
     bob.play(*restore, "-e", "confirm=lab", code=2)

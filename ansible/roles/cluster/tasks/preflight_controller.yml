@@ -41,17 +41,14 @@
   run_once: true
 
 - name: Prepare the deployment's directory
-  ansible.builtin.import_tasks: hide_files.yml
+  ansible.builtin.import_tasks: deployment_dir.yml
 
 - name: Point out files that are still in the clone
   paxos.twisted.paxos_show:
     msg: |-
       WARNING: The clone still holds files of this deployment, which `git clean` would delete. Move them to the inventory:
-      {% for move in cluster_moves %}
+      {% for move in cluster_moves.values() %}
       {{ move }}
       {% endfor %}
-  vars:
-    cluster_moves: "{{ cluster_deployment.moves | dict2items | selectattr('key', 'in', cluster_used_dirs) | map(attribute='value') }}"
-    cluster_used_dirs: ["{{ cluster_secrets_dir }}", "{{ backup_fetch_dir | default(cluster_deployment.backups) }}"]
-  when: cluster_moves | length > 0
+  when: cluster_moves | length > 0 and not cluster_deployment_dir
   run_once: true

@@ -6,7 +6,7 @@
 # preflight_cluster.yml has found that no node trusts another one.
 
 - name: Prepare the deployment's directory
-  ansible.builtin.import_tasks: hide_files.yml
+  ansible.builtin.import_tasks: deployment_dir.yml
 
 - name: Check the certificates, and issue those that are missing or expiring
   paxos.twisted.paxos_secrets:

@@ -7,6 +7,12 @@ cluster_role_dir: "{{ cluster_collection_dir }}/roles/cluster"
 cluster_inventory_dir: "{{ hostvars[groups['paxosnodes'][0] | default(inventory_hostname)].inventory_dir | default(playbook_dir, true) }}"
 cluster_deployment: "{{ cluster_inventory_dir | paxos.twisted.locate_deployment(cluster_deployment_dir, playbook_dir, cluster_name | string) }}"
 cluster_base_dir: "{{ cluster_deployment.base }}"
+# A directory that a variable names is never moved.
+cluster_moves: >-
+  {{ cluster_deployment.moves | dict2items
+     | selectattr('key', 'in', (['secrets'] if cluster_cert_dir == cluster_deployment.secrets else []) + ([] if cluster_has_fetch_dir else ['backups']))
+     | items2dict }}
+cluster_has_fetch_dir: "{{ backup_fetch_dir | default(cluster_deployment.backups) != cluster_deployment.backups }}"
 cluster_config_content: "{{ lookup('ansible.builtin.template', cluster_role_dir ~ '/templates/cluster.yml.j2') }}"
 # facts.yml replaces this with a fact that has the final ports.
 cluster_inventory_hosts: "{{ hostvars | paxos.twisted.cluster_hosts(groups | paxos.twisted.own_hosts) }}"

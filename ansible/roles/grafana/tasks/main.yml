@@ -54,6 +54,6 @@
   ansible.builtin.set_fact:
     grafana_deployed:
       url: "{{ grafana_server_url if grafana_is_ours or grafana_install_method == 'existing' else '' }}"
-      password_file: "{{ grafana_admin_password_file if grafana_is_ours else '' }}"
+      password_file: "{{ grafana_password_path if grafana_is_ours else '' }}"
       is_open: "{{ grafana_visit.status | default(0) == 200 }}"
   tags: [verify]

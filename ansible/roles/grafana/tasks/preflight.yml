@@ -53,8 +53,8 @@
 # Grafana ignores an empty setting and falls back to its default password.
 - name: Check the length of the admin password
   ansible.builtin.fail:
-    msg: The password in {{ grafana_admin_password_file }} must have at least 12 characters. Delete the file to generate one.
-  when: (grafana_may_install or grafana_is_standalone) and grafana_admin_password_file is file and grafana_admin_password | length < 12
+    msg: The password in {{ grafana_password_path }} must have at least 12 characters. Delete the file to generate one.
+  when: (grafana_may_install or grafana_is_standalone) and grafana_password_path is file and grafana_admin_password | length < 12
 
 - name: Check whether Grafana can be downloaded
   ansible.builtin.uri:

@@ -2,15 +2,15 @@
 - name: Generate the Grafana admin password
   paxos.twisted.paxos_secrets:
     directory: "{{ cluster_secrets_dir }}"
-    password_file: "{{ [cluster_base_dir, grafana_admin_password_file | expanduser] | path_join }}"
-  when: grafana_admin_password_file is not file
+    password_file: "{{ grafana_password_path }}"
+  when: grafana_password_path is not file
 
 # Another user may have created the file since the preflight checks.
 - name: Check the owner of the password file
   ansible.builtin.fail:
     msg: "On the controller, {{ grafana_path_problems | first }}; choose another grafana_admin_password_file."
   vars:
-    grafana_path_problems: "{{ [grafana_admin_password_file] | paxos.twisted.planted_path_problems(cluster_base_dir) }}"
+    grafana_path_problems: "{{ [grafana_password_path] | paxos.twisted.planted_path_problems(cluster_base_dir) }}"
   when: grafana_path_problems | length > 0
 
 - name: Write the Grafana admin password
@@ -21,7 +21,7 @@
           # Written by ansible/deploy.yml.
           GF_SECURITY_ADMIN_PASSWORD={{ grafana_admin_password | to_json(ensure_ascii=false) }}
         mode: "0600"
-  when: not ansible_check_mode or grafana_admin_password_file is file
+  when: not ansible_check_mode or grafana_password_path is file
 
 - name: Write the Grafana unit or systemd override
   paxos.twisted.paxos_files:

@@ -16,7 +16,7 @@
     - name: Require a working admin password
       ansible.builtin.fail:
         msg: >-
-          Grafana rejects the password in {{ grafana_admin_password_file }} for the user admin.
+          Grafana rejects the password in {{ grafana_password_path }} for the user admin.
           {{ 'Resetting it printed: ' ~ (grafana_reset.stdout_lines + grafana_reset.stderr_lines) | select | list | last
              | default('nothing') | replace(grafana_admin_password, '***') ~ '.' if grafana_reset.stdout is defined else '' }}
           Grafana locks the account for five minutes after five failed logins. If the user was renamed, name it admin again.

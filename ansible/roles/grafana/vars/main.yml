@@ -51,7 +51,8 @@ grafana_pin_file: /etc/apt/preferences.d/paxos-grafana
 grafana_provisioning_files:
   datasource: "{{ grafana_config_dir }}/provisioning/datasources/paxos.yml"
   dashboards: "{{ grafana_config_dir }}/provisioning/dashboards/paxos.yml"
-grafana_admin_password: "{{ lookup('ansible.builtin.file', grafana_admin_password_file) }}"
+grafana_password_path: "{{ [cluster_base_dir, grafana_admin_password_file | expanduser] | path_join }}"
+grafana_admin_password: "{{ lookup('ansible.builtin.file', grafana_password_path) }}"
 grafana_listens_everywhere: "{{ grafana_listen_address in ['', '0.0.0.0', '::'] }}"
 grafana_server_url: http://{{ (cluster_host.address if grafana_listens_everywhere else grafana_listen_address) | paxos.twisted.host_port(grafana_port) }}
 # Browsers reach a server on another host's loopback interface through the first port of the printed tunnel.

@@ -40,7 +40,7 @@
     msg: "{{ prometheus_syntax_problems | join('; ') }}. No changes were made."
   vars:
     prometheus_syntax_problems: >-
-      {{ prometheus_source_dir | paxos.twisted.syntax_problems('**/*.yml')
+      {{ prometheus_source_path | paxos.twisted.syntax_problems('**/*.yml')
          + (prometheus_alertmanager_text | paxos.twisted.text_syntax_problems(prometheus_alertmanager_file)
             or [prometheus_alertmanager_text | paxos.twisted.alertmanager_problem] | select | map('regex_replace', '^', 'prometheus_alertmanager_config ')
             if prometheus_has_alertmanager else []) }}

@@ -37,8 +37,9 @@ prometheus_link: >-
      if prometheus_listen_address == '127.0.0.1' and prometheus_is_remote else prometheus_url }}
 prometheus_is_remote: "{{ prometheus_login.command | default([]) | length > 0 }}"
 prometheus_runbook_path: /user/runbooks.html
+prometheus_source_path: "{{ [cluster_base_dir, prometheus_source_dir | expanduser] | path_join }}"
 prometheus_docs_dir: >-
-  {{ prometheus_source_dir ~ '/../docs' if (prometheus_source_dir ~ '/../docs/runbooks.md') is file else 'guides' | paxos.twisted.project_path }}
+  {{ prometheus_source_path ~ '/../docs' if (prometheus_source_path ~ '/../docs/runbooks.md') is file else 'guides' | paxos.twisted.project_path }}
 prometheus_unit: "{{ 'prometheus.service' if prometheus_is_managed else cluster_layout.units['paxos-prometheus'] }}"
 prometheus_is_standalone: "{{ prometheus_install_method == 'standalone' }}"
 prometheus_program:
@@ -96,11 +97,12 @@ prometheus_standalone_programs: >-
   {{ [prometheus_program] + ([prometheus_alertmanager_program] if prometheus_has_alertmanager else []) if prometheus_is_standalone else [] }}
 # In the collection prometheus.prometheus, the same variable is a list.
 prometheus_alertmanager_file: >-
-  {{ prometheus_alertmanager_config if prometheus_alertmanager_config is string else prometheus_source_dir ~ '/alertmanager.yml' }}
+  {{ [cluster_base_dir, prometheus_alertmanager_config | expanduser] | path_join if prometheus_alertmanager_config is string
+     else prometheus_source_path ~ '/alertmanager.yml' }}
 prometheus_alertmanager_text: "{{ lookup('ansible.builtin.file', prometheus_alertmanager_file) | regex_replace('^\uFEFF', '') }}"
-prometheus_rule_files: "{{ (prometheus_source_dir ~ '/rules') | paxos.twisted.list_files('*.yml') }}"
+prometheus_rule_files: "{{ (prometheus_source_path ~ '/rules') | paxos.twisted.list_files('*.yml') }}"
 prometheus_config: >-
-  {{ lookup('ansible.builtin.file', prometheus_source_dir ~ '/prometheus.yml')
+  {{ lookup('ansible.builtin.file', prometheus_source_path ~ '/prometheus.yml')
      | paxos.twisted.adapt_prometheus_config(prometheus_directory, use_tls=cluster_security == 'tls') }}
 prometheus_state: "{{ prometheus_inspection.stdout | from_yaml }}"
 prometheus_alertmanager_state: "{{ prometheus_alertmanager_inspection.stdout | from_yaml }}"
