@@ -1,7 +1,6 @@
 """The life of a deployment whose controller has only the installed package, from a wheel or from a Git URL."""
 
 import json
-import re
 import shlex
 import shutil
 import sys
@@ -32,17 +31,13 @@ internal_poll_interval = 0.005
 """An ansible.cfg that has little in common with ours. Among other things, it prints results as JSON."""
 
 OWN_PLAYBOOK = """
-- hosts: paxosnodes:clients:monitoring
-  gather_facts: false
-  strategy: linear
-  become: true
-  tasks:
-    - include_role: {name: paxos.twisted.cluster, tasks_from: preflight_hosts}
-- hosts: clients
+- hosts: clients[0]
   gather_facts: false
   strategy: linear
   become: true
   roles: [paxos.twisted.backup]
+  tasks:
+    - include_role: {name: paxos.twisted.cluster, tasks_from: verify}
 """
 
 
@@ -124,9 +119,7 @@ def fetch(path: str) -> str:
 
 def test_deployment_gives_a_monitored_cluster(user: User) -> None:
     output = user.shell("git init --quiet\nansible-playbook deploy.yml")
-    assert re.search(rf"(?m)^ *\S* *export PAXOS_CONFIG={user.directory}/secrets/lab/client/cluster.yml", output), (
-        output[-3000:]
-    )
+    assert f"export PAXOS_CONFIG={user.directory}/secrets/lab/client/cluster.yml\n" in output
     assert "balance 100" in user.shell("bankclient deposit 17 100")
     assert read_release(user) == "first"
 

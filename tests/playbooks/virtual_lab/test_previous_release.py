@@ -63,8 +63,7 @@ def test_upgrade_and_rollback_under_load(
         (playbook("upgrade", "-e", "upgrade_finalize=yes"), new_release, new_release.format, "Python 3.15"),
     ]
     assert find_interpreters(run) == {"Python 3.11"}
-    # A restart replays the whole log, and the commands of the custom application are slow.
-    with CountingLoad(config, [old_release, new_release], interval_s=1 if application else 0.2) as load:
+    with CountingLoad(config, [old_release, new_release], interval_s=0.2) as load:
         with load.paused():
             old_release.verify(config, dict.fromkeys(NODES, old_release), old_release.format)
         for command, release, format_version, interpreter in steps:
