@@ -81,7 +81,7 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
         for verdict in re.findall(
             r"\d+ commands answered, none failed; [a-z ]+ \d+ ms", " ".join(result.stdout.split())
         ):
-            print(f"under load: {args[3]}: {verdict}")
+            print(f"under load: {os.environ['PYTEST_CURRENT_TEST'].rpartition('::')[2].split()[0]}: {verdict}")
         return result.stdout
 
     run("./paxoslab", "down")
