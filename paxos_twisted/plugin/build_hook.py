@@ -38,7 +38,7 @@ def append_collection(archive: Path, root: Path) -> None:
         first = tar.getmembers()[0]
 
         def normalize(member: tarfile.TarInfo) -> tarfile.TarInfo:
-            return member.replace(mtime=first.mtime, uid=0, gid=0, uname="", gname="")
+            return member.replace(mtime=first.mtime, uid=0, gid=0, uname="", gname="", deep=False)
 
         tar.add(root / COLLECTIONS_DIR, f"{first.name.partition('/')[0]}/{COLLECTIONS_DIR}", filter=normalize)
     archive.write_bytes(gzip.compress(content.getvalue(), mtime=0))
