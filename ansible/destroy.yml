@@ -22,6 +22,7 @@
       ansible.builtin.import_role:
         name: paxos.twisted.cluster
         tasks_from: remove_certificates
+        public: true
       vars:
         cluster_only_lists_secrets: true
       check_mode: true
@@ -91,6 +92,7 @@
       ansible.builtin.import_role:
         name: paxos.twisted.cluster
         tasks_from: save_revocations
+        public: true
 
     - name: Refuse to delete the last copy of the revocations
       ansible.builtin.fail:
@@ -230,6 +232,7 @@
       ansible.builtin.import_role:
         name: paxos.twisted.cluster
         tasks_from: remove_certificates
+        public: true
       vars:
         cluster_keeps_secrets: "{{ not destroy_secrets | default(false) | bool or destroy_obstacle | length > 0 }}"
 

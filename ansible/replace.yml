@@ -34,9 +34,12 @@
   strategy: linear
   become: true
   any_errors_fatal: true
-  roles:
-    - role: paxos.twisted.cluster # for its variables
   tasks:
+    - name: Load the cluster's variables
+      ansible.builtin.import_role:
+        name: paxos.twisted.cluster
+        public: true
+
     - name: Query the node's readiness
       ansible.builtin.uri:
         url: http://{{ cluster_inventory_nodes | selectattr('host', 'equalto', inventory_hostname) | map(attribute='http') | first }}/readyz

@@ -51,12 +51,14 @@
       ansible.builtin.import_role:
         name: paxos.twisted.paxosnode
         tasks_from: restore_newest
+        public: true
       when: paxosnode_restore_from | length == 0
 
     - name: Check the backup and the confirmation
       ansible.builtin.import_role:
         name: paxos.twisted.paxosnode
         tasks_from: restore_plan
+        public: true
 
 - name: Deploy the cluster with the backup's state
   ansible.builtin.import_playbook: deploy.yml

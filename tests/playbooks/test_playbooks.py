@@ -300,3 +300,10 @@ def test_tasks_on_the_controller_cannot_use_sudo() -> None:
 def test_apt_waits_for_its_lock() -> None:
     assert any("paxos.twisted.paxos_apt" in task for task in list_tasks())
     assert [task["name"] for task in list_tasks() if "ansible.builtin.apt" in task] == []
+
+
+def test_imported_roles_share_their_variables_whatever_ansible_cfg_says() -> None:
+    """`private_role_vars` would hide them from the tasks that follow."""
+    imports = [task for task in list_tasks() if "ansible.builtin.import_role" in task]
+    assert imports
+    assert [task["name"] for task in imports if not task["ansible.builtin.import_role"].get("public")] == []

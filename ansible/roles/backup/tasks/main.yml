@@ -4,6 +4,7 @@
   ansible.builtin.import_role:
     name: paxos.twisted.cluster
     tasks_from: preflight_rollback
+    public: true
   vars:
     cluster_unused_sources: [cluster_application_source, cluster_cert_dir]
 
@@ -45,6 +46,7 @@
   ansible.builtin.import_role:
     name: paxos.twisted.cluster
     tasks_from: preflight_backups
+    public: true
 
 - name: Check the test load
   ansible.builtin.include_role:

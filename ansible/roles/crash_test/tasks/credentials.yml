@@ -3,6 +3,7 @@
   ansible.builtin.import_role:
     name: paxos.twisted.cluster
     tasks_from: preflight_owner
+    public: true
   become: true
 
 # The test's clients would be rejected if their certificate has been revoked since.
@@ -10,6 +11,7 @@
   ansible.builtin.import_role:
     name: paxos.twisted.cluster
     tasks_from: preflight_rollback
+    public: true
   vars:
     cluster_unused_sources: [cluster_source, cluster_application_source]
 

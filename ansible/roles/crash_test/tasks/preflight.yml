@@ -26,6 +26,7 @@
   ansible.builtin.import_role:
     name: paxos.twisted.cluster
     tasks_from: application
+    public: true
 
 - name: Check that the controller can generate operations for the custom application
   ansible.builtin.command:

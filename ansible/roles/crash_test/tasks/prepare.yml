@@ -43,6 +43,7 @@
   ansible.builtin.import_role:
     name: paxos.twisted.cluster
     tasks_from: check_load
+    public: true
   become: true
 
 # Without nftables, the nodes drop messages themselves.

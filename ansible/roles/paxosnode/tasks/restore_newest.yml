@@ -5,6 +5,7 @@
   ansible.builtin.import_role:
     name: paxos.twisted.backup
     tasks_from: find
+    public: true
 
 # The controller's copy may be the last one, or the only one in a directory that the hosts still know of.
 - name: Look for backups on the controller

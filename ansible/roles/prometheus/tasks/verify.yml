@@ -13,6 +13,7 @@
       ansible.builtin.import_role:
         name: paxos.twisted.cluster
         tasks_from: poll
+        public: true
       vars:
         cluster_poll:
           goal: the hosts are scraped
