@@ -197,7 +197,7 @@ def test_address_that_a_host_does_not_have_is_refused(ann: Operator) -> None:
 
 def test_second_operator_changes_no_host_and_can_use_the_clients(ann: Operator, bob: Operator) -> None:
     output = bob.play("deploy.yml")
-    changed_tasks = re.findall(r"TASK \[(.*)\].*\n(?:ok: .*\n)*changed: ", output)
+    changed_tasks = re.findall(r"TASK \[(?:paxos\.twisted\.)?(.*)\].*\n(?:ok: .*\n)*changed: ", output)
     assert changed_tasks == [
         "cluster : Check the certificates, and issue those that are missing or expiring",  # It marks the encryption.
         "cluster : Write the controller's client configuration",
