@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import stat
 import subprocess
 import sys
@@ -47,7 +48,7 @@ def test_files_are_created_once() -> None:
     first = init(*NODES)
     files = read_tree()
     assert (first.exit_code, files.keys()) == (0, FILES)
-    assert "\n    ansible-playbook deploy.yml\n" in first.output
+    assert re.search(r"(?m)^    \S*ansible-playbook deploy.yml$", first.output)  # With its path, if PATH lacks it.
     second = init(*NODES)
     assert (second.exit_code, read_tree()) == (0, files)
     assert "already has this deployment" in second.output
