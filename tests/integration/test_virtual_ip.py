@@ -213,12 +213,10 @@ def cluster(network: VirtualNetwork) -> VirtualNetwork:
     return network
 
 
-def make_deposits(
-    client: subprocess.Popen[str], count: int, *, expect_failover: bool = False, may_retry: bool = False
-) -> list[int]:
+def make_deposits(client: subprocess.Popen[str], count: int, *, expect_failover: bool = False) -> list[int]:
     """Make `count` sequential deposits of 1, and return the resulting balances.
 
-    Retries are allowed only for the first deposit, and only if `expect_failover` is set, unless `may_retry` allows all.
+    Retries are allowed only for the first deposit, and only if `expect_failover` is set.
     """
     assert client.stdin is not None
     assert client.stdout is not None
@@ -228,7 +226,7 @@ def make_deposits(
         client.stdin.flush()
         reply = json.loads(client.stdout.readline())
         assert reply["outcome"] == "ok", reply
-        assert reply["attempts"] == 1 or may_retry or (expect_failover and index == 0), f"unexpected retry: {reply}"
+        assert reply["attempts"] == 1 or (expect_failover and index == 0), f"unexpected retry: {reply}"
         balances.append(reply["result"]["balance"])
     return balances
 
@@ -284,9 +282,8 @@ def test_keepalived_moves_virtual_ip(network: VirtualNetwork) -> None:
         network.start_keepalived(node, config)
     old_leader = network.wait_for_holder()
     with network.start_client() as client:
-        # keepalived also moves the address when its check times out on a busy host, so any request may need a retry.
-        balances = make_deposits(client, 20, may_retry=True)
+        balances = make_deposits(client, 20)
         network.kill(old_leader)
-        balances += make_deposits(client, 20, may_retry=True)
+        balances += make_deposits(client, 20, expect_failover=True)
         client.stdin.close()
     assert balances == list(range(1, 41)), "each deposit must apply exactly once"
