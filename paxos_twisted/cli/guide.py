@@ -61,7 +61,8 @@ def find_passage(pages: Mapping[str, Path], reference: str, section: str) -> tup
         if anchor or name not in alerts:
             matches = [alerts.get(match, match) for match in _find_close_matches(name, [*pages, *alerts])]
             raise click.UsageError(f"There is no page {reference!r}. {_suggest(matches, 'pages', pages)}")
-        name, anchor = "runbooks", name
+        anchor = name
+        name = "runbooks"
     tokens = parse_page(pages[name])
     if not anchor:
         return name, tokens
