@@ -25,8 +25,8 @@ OLDEST_FORMAT: Final = 8
 CONVERTIBLE_FORMATS: Final = (6, 7)
 """The older formats whose backups `paxos_twisted.cli.migration` converts. Their rows have the same encoding."""
 
-LATEST_FORMAT: Final = 9
-"""Format of newly created clusters. `paxos_twisted.statemachine.rules` lists how it differs from format 8."""
+LATEST_FORMAT: Final = 10
+"""Format of newly created clusters. `paxos_twisted.statemachine.rules` lists how it differs from earlier ones."""
 
 
 def describe_incompatibility(format_version: int) -> str:

@@ -1,16 +1,16 @@
 """The rules by which an application's commands run, as far as they depend on the cluster's format version.
 
-Format 9 is stricter than format 8, which version 0.5.0 uses. Each difference can change the outcome of a logged
-command. A log of format 8 must therefore be replayed by the old rules, and a cluster must keep them until its upgrade
-is finalized, or its old and new nodes would diverge.
+Each difference can change the outcome of a logged command. A log must therefore be replayed by the rules of its own
+format, and a cluster must keep those until its upgrade is finalized, or its old and new nodes would diverge.
 
-This module lists all differences. Once format 8 is no longer supported, delete it, and treat each flag as true.
+This module lists all differences between format 8 (version 0.5.0), format 9 (0.6.0) and format 10. Once a format is no
+longer supported, delete the flags that it lacks, and treat them as true.
 """
 
 from typing import Final, NamedTuple
 
 STRICT_FORMAT: Final = 9
-"""The first format in which all of the rules apply."""
+"""The first format that checks values and isolates methods."""
 
 
 class Rules(NamedTuple):
@@ -44,11 +44,25 @@ class Rules(NamedTuple):
     records_schema: bool
     """An application's version includes the digest of its schema, which a harmless edit must then keep."""
 
+    # Format 10 adds the following.
 
-STRICT_RULES: Final = Rules(*[True] * len(Rules._fields))
+    keeps_classes: bool = False
+    """A value of another class than the declared one is refused, also as the key of a lookup. Otherwise, it is
+    converted if its encoding fits, and the lookup finds nothing."""
+    has_stack_budget: bool = False
+    """Every command has the same stack, and an overflow is a failure of the command. Otherwise, it stops the node."""
+    distrusts_host: bool = False
+    """A failed import stops the node, and the caller of a command that raises `OSError` learns no outcome. Otherwise,
+    both are reported as rejections."""
+
+
+LATEST_RULES: Final = Rules(*[True] * len(Rules._fields))
+STRICT_RULES: Final = LATEST_RULES._replace(**Rules._field_defaults)
 LENIENT_RULES: Final = Rules(*[False] * len(Rules._fields))
 
 
 def get_rules(format_version: int) -> Rules:
     """Return the rules of a cluster format."""
-    return STRICT_RULES if format_version >= STRICT_FORMAT else LENIENT_RULES
+    if format_version > STRICT_FORMAT:
+        return LATEST_RULES
+    return STRICT_RULES if format_version == STRICT_FORMAT else LENIENT_RULES

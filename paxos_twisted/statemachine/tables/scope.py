@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 
 from paxos_twisted.common.limits import QUERY_SECONDS_MAX
 from paxos_twisted.statemachine.failures import QueryTimeoutError
-from paxos_twisted.statemachine.rules import LENIENT_RULES, STRICT_FORMAT, STRICT_RULES, Rules
+from paxos_twisted.statemachine.rules import LATEST_RULES, LENIENT_RULES, STRICT_FORMAT, Rules
 
 CHECK_INTERVAL_S: Final = 0.01
 """The resolution of a `QueryTimer`."""
@@ -99,7 +99,7 @@ class MethodScope(Scope):
     __slots__ = ("is_read_only", "method")
 
     def __init__(self) -> None:
-        super().__init__(STRICT_RULES)
+        super().__init__(LATEST_RULES)
         self.method = ""
         """The name of the running method, for error messages."""
         self.is_read_only = False
@@ -154,7 +154,7 @@ class _UnregisteredScope(Scope):
     __slots__ = ()
 
     def __init__(self) -> None:
-        super().__init__(STRICT_RULES)
+        super().__init__(LATEST_RULES)
         self.checks_writes = True
 
     @property
@@ -213,7 +213,7 @@ UNREGISTERED: Final = _UnregisteredScope()
 def get_running_rules() -> Rules:
     """Return the rules for the running code. Outside of a custom application, they are the latest."""
     scope = running_scope.get()
-    return STRICT_RULES if scope is None else scope.rules
+    return LATEST_RULES if scope is None else scope.rules
 
 
 def require_new_operations(name: str) -> None:
