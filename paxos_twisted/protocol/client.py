@@ -136,6 +136,8 @@ class Events[Event](msgspec.Struct, array_like=True, tag=10, frozen=True):
     events: tuple[Event, ...]
     """The events, or an empty tuple if there are none from `first` onward."""
     id: SubscriptionId = 0
+    horizon: int | None = None
+    """The position at which a new topic of this family would start. No topic has started above it."""
 
 
 class RequestBatch[Op](msgspec.Struct, array_like=True, tag=13, frozen=True, gc=False, forbid_unknown_fields=True):

@@ -127,9 +127,9 @@ GOLDEN = [
         Changes(1, (6, 0), ((b"a", None, 5),)), Changes, "96 16 01 92 06 00 91 93 c4 01 61 c0 05 a0 a0", id="Changes"
     ),
     pytest.param(
-        Events("hall", 17, 3, (ChatMessage(bytes(16), 5, "a", "b"),), 2),
+        Events("hall", 17, 3, (ChatMessage(bytes(16), 5, "a", "b"),), 2, 1),
         Events[ChatMessage],
-        "96 0a a468616c6c 11 03 91 94 c410 00000000000000000000000000000000 05 a161 a162 02",
+        "97 0a a468616c6c 11 03 91 94 c410 00000000000000000000000000000000 05 a161 a162 02 01",
         id="Events of a room",
     ),
     pytest.param(

@@ -12,7 +12,7 @@ Each turn serves the current subscriptions, and then those that are catching up.
 """
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from paxos_twisted.common.limits import EVENTS_PER_FRAME_MAX, SUBSCRIPTIONS_PER_CONNECTION_MAX
 from paxos_twisted.common.types import NO_NODE, NodeId
@@ -31,6 +31,15 @@ SUBSCRIPTION_BYTES: Final = 700
 
 SUBSCRIPTIONS_PER_TURN_MAX: Final = 512
 """Approximate maximum number of subscriptions to serve per turn and group. This many take a few milliseconds."""
+
+
+class _Frame(NamedTuple):
+    """An encoded `Events` message without its ID, which subscriptions at the same position can therefore share."""
+
+    first_position: int
+    event_count: int
+    before_id: bytes
+    after_id: bytes
 
 
 class Subscription:
@@ -196,7 +205,7 @@ class SubscriptionManager:
     def _serve_group(self, ready: RoundRobinQueue[Subscription]) -> None:
         """Serve ready subscriptions within the per-turn limits."""
         # Subscriptions at the same position share a frame.
-        frame_cache: dict[tuple[str, int], tuple[int, int, bytes]] = {}
+        frame_cache: dict[tuple[str, int], _Frame] = {}
         visited: set[Subscriber] = set()
         served_count = 0
         for first in ready.peek(SUBSCRIPTIONS_PER_TURN_MAX):
@@ -222,7 +231,7 @@ class SubscriptionManager:
             if served_count >= SUBSCRIPTIONS_PER_TURN_MAX:
                 break
 
-    def _serve(self, subscription: Subscription, frame_cache: dict[tuple[str, int], tuple[int, int, bytes]]) -> None:
+    def _serve(self, subscription: Subscription, frame_cache: dict[tuple[str, int], _Frame]) -> None:
         """Send events until the subscription is caught up or the connection's buffer is full."""
         subscriber = subscription.subscriber
         subscription.is_catching_up = False  # If current topics have filled the buffer, it competes with them next.
@@ -231,9 +240,9 @@ class SubscriptionManager:
             cached = frame_cache.get(key)
             if cached is None:
                 cached = frame_cache[key] = self._build_frame(*key)
-            first_position, count, frame = cached
+            first_position, count, before_id, after_id = cached
             if count or subscription.needs_ack:
-                subscriber.send_events(frame + self._encode(subscription.id))
+                subscriber.send_events(before_id + self._encode(subscription.id) + after_id)
                 subscription.position = first_position + count
                 subscription.needs_ack = False
                 self._metrics.subscription_events += count
@@ -246,12 +255,14 @@ class SubscriptionManager:
         else:
             self._wake(subscription)
 
-    def _build_frame(self, name: str, position: int) -> tuple[int, int, bytes]:
-        """Return the first position, the number of events, and a frame that lacks its last field, the ID."""
+    def _build_frame(self, name: str, position: int) -> _Frame:
         topic = self._directory.find(name)  # The next version of the application may add it.
         first, events = (max(position, 0), []) if topic is None else topic.read(position, EVENTS_PER_FRAME_MAX)
         oldest_retained = 0 if topic is None else topic.positions.start
-        return first, len(events), self._encode(Events(name, first, oldest_retained, tuple(events)))[:-1]
+        horizon = 0 if topic is None else max(topic.family.horizon.values(), default=0)
+        encoded = self._encode(Events(name, first, oldest_retained, tuple(events), 0, horizon))
+        after_id = self._encode(horizon)
+        return _Frame(first, len(events), encoded.removesuffix(self._encode(0) + after_id), after_id)
 
     def _on_publish(self, topic: str) -> None:
         if topic in self._topics:

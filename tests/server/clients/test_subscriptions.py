@@ -225,9 +225,9 @@ def test_busy_topics_do_not_starve_the_others_of_a_connection() -> None:
 def test_subscription_is_acknowledged_without_events() -> None:
     node, subscriber = ChatReplica(), FakeSubscriber()
     subscribe(node, subscriber, start=-10)
-    assert subscriber.drain() == [Events("hall", 0, 0, ())]
+    assert subscriber.drain() == [Events("hall", 0, 0, (), horizon=0)]
     subscribe(node, subscriber)
-    assert subscriber.drain() == [Events("hall", 0, 0, ())]
+    assert subscriber.drain() == [Events("hall", 0, 0, (), horizon=0)]
     node.subscriptions.push()
     assert subscriber.drain() == []
 
@@ -236,7 +236,7 @@ def test_subscriber_ahead_of_replica_waits() -> None:
     node, subscriber = ChatReplica(), FakeSubscriber()
     node.apply(post(0))
     subscribe(node, subscriber, start=2)
-    assert subscriber.drain() == [Events("hall", 2, 0, ())]
+    assert subscriber.drain() == [Events("hall", 2, 0, (), horizon=0)]
     node.apply(post(1))
     node.subscriptions.push()
     assert subscriber.drain() == []
