@@ -154,7 +154,9 @@ class AuctionScreen:
         self._countdown = Countdown(monotonic)
         self._own_bids.clear()
         submit(self._executor, self._app_cli.make_status(), self._on_status)
-        self._subscription = self._pool.subscribe(auction, -1, self._on_events, on_error=self._on_subscription_error)
+        self._subscription = self._pool.subscribe(
+            auction, -1, self._on_events, self._on_gap, on_error=self._on_subscription_error
+        )
         app_cli = self._app_cli
         countdown = self._countdown
 
@@ -178,6 +180,9 @@ class AuctionScreen:
             if is_live_update and not self._is_own_bid(event):
                 self._show(self._format_event(event))
         self._countdown.has_initial_events = True
+
+    def _on_gap(self, first: int, stop: int) -> None:
+        self._show_notice(f"missed {stop - first} events that are no longer retained")
 
     def _is_own_bid(self, event: AuctionEvent) -> bool:
         """Return whether `event` is a bid placed from this screen, whose reply is shown instead."""

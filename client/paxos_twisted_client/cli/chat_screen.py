@@ -128,6 +128,8 @@ class ChatScreen:
         """Show the messages that the subscription has not delivered. The user's last ones would otherwise look lost."""
         request = await execute(self._executor, History(self._app_cli.room, self._next, CHAT_PAGE_MESSAGES_MAX))
         if isinstance(request.result, Page):
+            if 0 <= self._next < request.result.first:
+                self._on_gap(self._next, request.result.first)
             self._show(*map(self._format_message, request.result.messages))
 
     def show_connection_notice(self, text: str) -> None:
@@ -266,6 +268,7 @@ class ChatScreen:
         self._show(*(self._format_message(message) for message in messages))
 
     def _on_gap(self, first: int, stop: int) -> None:
+        self._next = stop
         self._show_notice(f"missed {stop - first} messages that are no longer retained")
 
     def _format_message(self, message: ChatMessage) -> Text:
