@@ -112,7 +112,7 @@ class AuctionClient[Runner: AnyRunner](BaseClient[Runner]):
 
     @runner_iterator
     async def subscribe(
-        self, name: str, start: int = -10, *, incarnation: str = ""
+        self, name: str, start: int = -10, *, incarnation: str = "", skip_missed: bool = False
     ) -> AsyncIterator[tuple[int, AuctionEvent]]:
         """Stream an auction's events. The stream never ends, because a closed auction can be restarted.
 
@@ -120,17 +120,19 @@ class AuctionClient[Runner: AnyRunner](BaseClient[Runner]):
             name: The auction.
             start: The position of the first event. Negative values count from the end.
             incarnation: The value of `incarnation` when `start` was obtained. Required if `start` is positive.
+            skip_missed: Whether to continue after a gap in the positions, instead of raising `CompactedError`.
 
         Yields:
-            (position, event) pairs, in order. A gap in the positions means that older events were discarded.
+            (position, event) pairs, with consecutive positions.
 
         Raises:
+            CompactedError: The auction has discarded events before they could be delivered.
             UnavailableError: No node confirmed the subscription in time.
             RejectedError: The cluster rejected the credentials, or the client was closed.
             ClusterRecoveredError: The cluster was restored or recreated, so the position is no longer valid.
             ValueError: `incarnation` is missing.
         """
-        async for position, event in self._iter_events(name, start, incarnation, skip_missed=True):
+        async for position, event in self._iter_events(name, start, incarnation, skip_missed=skip_missed):
             yield position, event
 
     def _get_rejection(self, op: AuctionOp, result: AuctionResult) -> PaxosError | None:

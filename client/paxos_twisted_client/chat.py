@@ -72,7 +72,7 @@ class ChatClient[Runner: AnyRunner](BaseClient[Runner]):
 
     @runner_iterator
     async def subscribe(
-        self, room: str, start: int = -10, *, incarnation: str = ""
+        self, room: str, start: int = -10, *, incarnation: str = "", skip_missed: bool = False
     ) -> AsyncIterator[tuple[int, ChatMessage]]:
         """Stream a room's messages indefinitely.
 
@@ -80,16 +80,17 @@ class ChatClient[Runner: AnyRunner](BaseClient[Runner]):
             room: The room name.
             start: The position of the first message. Negative values count from the end.
             incarnation: The value of `incarnation` when `start` was obtained. Required if `start` is positive.
+            skip_missed: Whether to continue after a gap in the positions, instead of raising `CompactedError`.
 
         Yields:
-            (position, message) pairs, in order. A gap in the positions means that the room evicted messages before they
-            could be delivered.
+            (position, message) pairs, with consecutive positions.
 
         Raises:
+            CompactedError: The room has discarded messages before they could be delivered, or was removed.
             UnavailableError: No node confirmed the subscription in time.
             RejectedError: The cluster rejected the credentials, or the client was closed.
             ClusterRecoveredError: The cluster was restored or recreated, so the position is no longer valid.
             ValueError: `incarnation` is missing.
         """
-        async for position, message in self._iter_events(room, start, incarnation, skip_missed=True):
+        async for position, message in self._iter_events(room, start, incarnation, skip_missed=skip_missed):
             yield position, message

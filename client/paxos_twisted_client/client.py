@@ -1,9 +1,9 @@
 """The base class of all library clients, and the client for custom applications."""
 
 import math
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from copy import copy
-from typing import Any, Concatenate, Self, overload
+from typing import Any, Concatenate, Self, TypeAliasType, TypeForm, overload
 
 import msgspec
 lazy from twisted.internet.defer import Deferred
@@ -11,9 +11,10 @@ lazy from twisted.internet.defer import Deferred
 from paxos_twisted.protocol.client import Subscribe
 from paxos_twisted.statemachine.applications.methods import Declined, unwrap_result
 from paxos_twisted_client.core.codec import Codec, validate_idempotency_key
-from paxos_twisted_client.core.executor import EventsCall, OperationCall
+from paxos_twisted_client.core.executor import OperationCall
 from paxos_twisted_client.core.incarnation import IncarnationTracker, describe_recovery
 from paxos_twisted_client.core.timeouts import Timeouts
+from paxos_twisted_client.core.topic_feed import EventsCall
 from paxos_twisted_client.exceptions import (
     ClusterRecoveredError,
     ConfigurationError,
@@ -21,7 +22,7 @@ from paxos_twisted_client.exceptions import (
     RejectedError,
     make_rejection,
 )
-from paxos_twisted_client.runners import AnyRunner, runner_iterator, runner_method
+from paxos_twisted_client.runners import AnyRunner, runner_method
 lazy from paxos_twisted_client.adapters.asyncio import AsyncioRunner
 lazy from paxos_twisted_client.adapters.blocking import BlockingRunner
 lazy from paxos_twisted_client.adapters.twisted import TwistedRunner
@@ -124,41 +125,43 @@ class BaseClient[Runner: AnyRunner]:
                 f"resuming at position {start} requires incarnation=, the value of client.incarnation when the "
                 "position was obtained, because a restored cluster reuses positions"
             )
+        # Unless the caller has named a position, the first reply defines it.
+        call = await self._fetch_events(topic, start, incarnation, waits=start > 0)
+        is_topic_known = start > 0
         while True:
-            call = await self._fetch_events(topic, start, incarnation)
-            (first, events), incarnation = call.result, call.incarnation
-            if not skip_missed:
-                await self._check_for_gap(call)
+            first, events = call.result
+            if call.waits and first > call.start and not skip_missed:
+                await self._check_gap(call, is_topic_known=is_topic_known)
             for position, event in enumerate(events, first):
-                if self._incarnations.is_outdated(incarnation):
+                if self._incarnations.is_outdated(call.incarnation):
                     raise ClusterRecoveredError(describe_recovery(self.incarnation))
                 yield position, event
-            start = first + len(events)
+            is_topic_known = is_topic_known or bool(events)
+            call = await self._fetch_events(topic, first + len(events), call.incarnation, waits=True)
 
-    async def _fetch_events(self, topic: str, start: int, incarnation: str) -> EventsCall:
-        call = EventsCall(topic, start, incarnation)
+    async def _fetch_events(self, topic: str, start: int, incarnation: str, *, waits: bool) -> EventsCall:
+        call = EventsCall(topic, start, incarnation, waits=waits)
         call.timeout_s = self._timeout_s
         await self.runner.perform(call)
         if call.error is not None:
             raise call.error
         return call
 
-    async def _check_for_gap(self, call: EventsCall) -> None:
-        """Raise `CompactedError` if the topic has discarded events that a completed call was waiting for."""
+    async def _check_gap(self, call: EventsCall, *, is_topic_known: bool) -> None:
+        """Raise `CompactedError` for a call whose topic begins after its position, unless the topic is just new.
+
+        A topic that does not exist yet starts above every position of the deleted ones, so its start can move while a
+        consumer waits for the first event. That explains a gap only up to the horizon, and if the topic is not full.
+        """
         first, _ = call.result
-        expected = call.start if call.start > 0 else call.awaited_position
-        if expected is None or first <= expected:
-            return
-        if call.start <= 0:
-            # The topic may not have existed. It then starts above every position of a deleted one, which need not be
-            # where it would have started earlier. Its first events are gone only if it is full.
-            newest, events = (await self._fetch_events(call.topic, -1, call.incarnation)).result
+        if not is_topic_known and (call.horizon is None or first <= call.horizon):
+            newest, events = (await self._fetch_events(call.topic, -1, call.incarnation, waits=False)).result
             if newest + len(events) - first < self._codec.find_topic(call.topic).family.keep:
                 return
         raise make_rejection(
             "compacted",
-            f"topic {call.topic!r} has discarded the events at positions {expected} to {first - 1} before they could "
-            "be delivered; query the state again and subscribe from there, raise `keep`, or pass skip_missed=True",
+            f"topic {call.topic!r} has discarded the events at positions {call.start} to {first - 1} before they could "
+            "be delivered, or was deleted; read the state again and subscribe from there, or pass skip_missed=True",
         )
 
     def _get_rejection(self, op: Any, result: Any) -> PaxosError | None:
@@ -203,31 +206,69 @@ class Client[Runner: AnyRunner](BaseClient[Runner]):
     async def _call(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         return unwrap_result(await self._execute(self._codec.make_op(method, args, kwargs)))
 
-    @runner_iterator
-    async def subscribe(
-        self, topic: str, start: int = 0, *, incarnation: str = "", skip_missed: bool = False
-    ) -> AsyncIterator[tuple[int, Any]]:
+    @overload
+    def subscribe[Event = Any](
+        self: Client[BlockingRunner],
+        topic: str,
+        start: int = 0,
+        *,
+        event_type: TypeForm[Event] = ...,
+        incarnation: str = "",
+        skip_missed: bool = False,
+    ) -> Iterator[tuple[int, Event]]: ...
+    @overload
+    def subscribe[Event = Any](
+        self: Client[AsyncioRunner],
+        topic: str,
+        start: int = 0,
+        *,
+        event_type: TypeForm[Event] = ...,
+        incarnation: str = "",
+        skip_missed: bool = False,
+    ) -> AsyncIterator[tuple[int, Event]]: ...
+    @overload
+    def subscribe[Event = Any](
+        self: Client[TwistedRunner],
+        topic: str,
+        start: int = 0,
+        *,
+        event_type: TypeForm[Event] = ...,
+        incarnation: str = "",
+        skip_missed: bool = False,
+    ) -> AsyncIterator[tuple[int, Event]]: ...
+    def subscribe(
+        self, topic: str, start: int = 0, *, event_type: Any = Any, incarnation: str = "", skip_missed: bool = False
+    ) -> Any:
         """Stream a topic's events indefinitely, across failovers. Any number of consumers can follow one topic.
 
         Args:
             topic: The topic's name.
             start: The position of the first event. Negative values count from the end. The default starts with the
                 oldest retained event.
+            event_type: The type that the topic declares, so that type checkers know the events.
             incarnation: The value of `incarnation` when `start` was obtained. Required if `start` is positive.
             skip_missed: Whether to continue after a gap in the positions, instead of raising `CompactedError`.
 
-        Yields:
-            (position, event) pairs, with consecutive positions.
+        Returns:
+            An iterator over (position, event) pairs, with consecutive positions.
 
         Raises:
-            CompactedError: The topic has discarded events before they could be delivered.
+            CompactedError: The topic has discarded events before they could be delivered, or was deleted.
             UnavailableError: No node confirmed the subscription in time.
             RejectedError: The user lacks permission, the cluster has other events, or the client was closed.
             ClusterRecoveredError: The cluster was restored or recreated, so the position is no longer valid.
+            TypeError: The topic declares another type than `event_type`.
             ValueError: The application has no such topic, or `incarnation` is missing.
         """
-        async for position, event in self._iter_events(topic, start, incarnation, skip_missed=skip_missed):
-            yield position, event
+        if event_type is not Any:
+            declared = self._codec.find_topic(topic).family.event_type
+            if _resolve_alias(event_type) != _resolve_alias(declared):
+                raise TypeError(f"event_type must be {declared!r}, as topic {topic!r} declares, got {event_type!r}")
+        return self.runner.iterate(self._iter_events(topic, start, incarnation, skip_missed=skip_missed))
+
+
+def _resolve_alias(form: Any) -> Any:
+    return _resolve_alias(form.__value__) if isinstance(form, TypeAliasType) else form
 
 
 def check_timeout(timeout_s: object) -> float:

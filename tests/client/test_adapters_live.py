@@ -247,6 +247,72 @@ def test_greenlets_share_a_client(direct: Options, first_import: str) -> None:
     assert run_program(direct, code, f"import {first_import}, gevent.monkey; gevent.monkey.patch_all()") == "True"
 
 
+@pytest.mark.parametrize("uses_gevent", [False, True], ids=["threads", "gevent"])
+def test_blocking_consumers_outnumber_the_file_descriptors(direct: Options, uses_gevent: bool) -> None:
+    code = f"""
+        import resource, threading
+        from concurrent.futures import ThreadPoolExecutor
+        resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))
+        room, count = "crowd {uses_gevent}", 300
+        has_first = threading.Semaphore(0)
+        def consume():
+            messages = chat.subscribe(room, 0)
+            first = next(messages)[0]
+            has_first.release()
+            return first, next(messages)[0]
+        with ThreadPoolExecutor(count) as threads, connect(**options) as chat:
+            chat.post(room, "ann", "first")
+            consumers = []
+            for _ in range(count):
+                consumers.append(threads.submit(consume))
+                assert has_first.acquire(timeout=30)
+            chat.post(room, "ann", "second")
+            print({{consumer.result() for consumer in consumers}})
+    """
+    prelude = "import gevent.monkey; gevent.monkey.patch_all()" if uses_gevent else ""
+    assert run_program(direct, code, prelude) == "{(0, 1)}"
+
+
+def test_subscription_thread_survives_interruptions_forks_and_closing(direct: Options) -> None:
+    code = """
+        import os, signal, threading
+        from paxos_twisted_client import ClientClosedError
+        from paxos_twisted_client.adapters import blocking
+        chat = connect(**options).open()
+        chat.post("overflow", "ann", "first")
+        blocking.CHANNELS_MAX = 0
+        signal.signal(signal.SIGALRM, signal.default_int_handler)
+        try:
+            signal.setitimer(signal.ITIMER_REAL, 0.2)
+            next(chat.subscribe("empty"))
+        except KeyboardInterrupt:
+            print(next(chat.subscribe("overflow"))[0], flush=True)
+        if not os.fork():
+            print(next(chat.subscribe("overflow"))[0], flush=True)
+            os._exit(0)
+        os.wait()
+        threading.Timer(0.2, chat.close).start()
+        try:
+            next(chat.subscribe("empty"))
+        except ClientClosedError:
+            print("closed")
+    """
+    assert run_program(direct, code).split() == ["0", "0", "closed"]
+
+
+def test_asyncio_client_follows_hundreds_of_topics(direct: Options) -> None:
+    rooms = [f"floor {number}" for number in range(200)]
+
+    async def main() -> list[str]:
+        async with connect(**direct) as chat:
+            consumers = asyncio.gather(*(anext(chat.subscribe(room)) for room in rooms * 5))
+            for room in rooms:
+                await chat.post(room, "ann", room)
+            return [message.body for _, message in await asyncio.wait_for(consumers, 60)]
+
+    assert asyncio.run(main()) == rooms * 5
+
+
 def test_interpreter_exits_with_open_clients(direct: Options) -> None:
     code = """
         import atexit, threading

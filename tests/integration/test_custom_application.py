@@ -22,6 +22,7 @@ ROOT = Path(__file__).parents[2]
 CLIENTS = """\
 import asyncio
 import math
+from collections.abc import AsyncIterator
 from typing import Any, assert_type
 
 from jobs import Job, Jobs
@@ -29,11 +30,13 @@ from paxos_twisted_client import AsyncioRunner, Client, ClientClosedError, conne
 from twisted.internet.defer import Deferred
 from twisted.internet.task import react
 
+type JobId = int
+
 
 async def consume(jobs: Client[AsyncioRunner], start: int) -> list[int]:
     received: list[int] = []
-    async for _, job_id in jobs.subscribe("ready", start, incarnation=jobs.incarnation):
-        received.append(job_id)
+    async for _, job_id in jobs.subscribe("ready", start, event_type=int, incarnation=jobs.incarnation):
+        received.append(assert_type(job_id, int))
         if job_id == 3:
             break
     return received
@@ -51,12 +54,17 @@ async def use_asyncio() -> None:
 async def use_twisted(reactor: Any) -> None:
     async with connect(application=Jobs, timeout=60).with_reactor(reactor) as jobs:
         assert assert_type(await jobs.call(Jobs.claim, 600), tuple[int, Job] | None) == (0, Job("first", 1, True))
-        assert await anext(jobs.subscribe("ready", -1)) == (3, 3)
+        events = jobs.subscribe("ready", -1, event_type=JobId)
+        assert await anext(assert_type(events, AsyncIterator[tuple[int, int]])) == (3, 3)
 
 
 client = connect(application=Jobs, timeout=60).open()
 assert assert_type(client.call(Jobs.submit, "first"), int) == 0
-assert next(client.subscribe("ready")) == (0, 0)
+assert assert_type(next(client.subscribe("ready")), tuple[int, Any]) == (0, 0)
+try:
+    assert_type(next(client.subscribe("ready", event_type=Job | None)), tuple[int, Job | None])
+except TypeError:
+    print("another type")
 client.close()
 try:
     client.call(Jobs.submit, 1)  # type: ignore[arg-type]
@@ -122,7 +130,7 @@ def test_three_client_styles_and_a_fresh_start(tmp_path: Path) -> None:
     up = "paxoscluster", "up", "--application", "jobs.py", "--detach"
     try:
         check_output(*up, cwd=tmp_path)
-        assert run_python(tmp_path, "-c", CLIENTS) == "closed\n"
+        assert run_python(tmp_path, "-c", CLIENTS) == "another type\nclosed\n"
         source.write_text(source.read_text().replace("len(self.jobs)", "len(self.jobs) + 100"))
         check_output(*up, "--fresh", cwd=tmp_path)
         assert call(tmp_path, "jobs", "Jobs.count") == "100\n"

@@ -1,4 +1,4 @@
-"""The thread in which a blocking client keeps its leases and locks while the program is busy."""
+"""The threads in which a blocking client keeps its leases and locks, and those subscriptions that lack a channel."""
 
 import atexit
 import logging
@@ -19,6 +19,7 @@ from weakref import WeakSet
 from paxos_twisted.common.clock import boot_time_ns
 from paxos_twisted_client.adapters.poll_loop import PollLoop
 from paxos_twisted_client.adapters.sockets import SocketTransport
+from paxos_twisted_client.core.executor import Call
 from paxos_twisted_client.core.interfaces import PoolIO
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.tasks import BackgroundExecutor, BackgroundJob
@@ -36,7 +37,7 @@ _log = logging.getLogger(__name__)
 class BackgroundThread:
     """A daemon thread with its own instance of the core."""
 
-    def __init__(self, create_pool: Callable[[PoolIO], Pool]) -> None:
+    def __init__(self, create_pool: Callable[[PoolIO], Pool], name: str) -> None:
         self._loop = loop = PollLoop()
         io = PoolIO(loop.call_later, partial(SocketTransport, loop), monotonic_ns, Random(), _log_error)
         self._executor = BackgroundExecutor(create_pool(io._replace(lease_clock_ns=boot_time_ns)))
@@ -48,7 +49,7 @@ class BackgroundThread:
         receiver, self._waker = socket.socketpair()
         self._waker.setblocking(False)
         loop.add_reader(receiver, partial(receiver.recv, 4096))
-        threading.Thread(target=self._serve, name="paxos-leases", daemon=True).start()
+        threading.Thread(target=self._serve, name=name, daemon=True).start()
 
     @property
     def is_lingering(self) -> bool:
@@ -77,6 +78,20 @@ class BackgroundThread:
             with suppress(queue.Empty):
                 return inbox.get(timeout=min(remaining_s, POLL_INTERVAL_S))
         raise make_closed_error()
+
+    def perform(self, call: Call) -> None:
+        """Run `call` in the thread, and wait until it is done. An exception in the caller cancels it."""
+        started_ns = monotonic_ns()
+
+        def start(executor: BackgroundExecutor, on_done: Callable[[], object]) -> None:
+            call.on_done = on_done
+            executor.start(call, started_ns)
+
+        try:
+            self.run(start, None)
+        except BaseException:
+            self.post(lambda executor, _: executor.cancel(call), lambda: None)
+            raise
 
     def close(self) -> None:
         """Make the thread end its leases and exit, without waiting for it."""

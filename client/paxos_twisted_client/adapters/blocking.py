@@ -11,9 +11,11 @@ waits longer than it may. The main thread and greenlets do not take part, becaus
 affect other calls.
 
 Without this combining, 64 threads that share 16 channels reach at most half the rate.
+
+Subscriptions and watches wait indefinitely, so they have channels of their own. When those are busy, the others run in
+a background thread, where they share a connection. One for each would exhaust the file descriptors or the node.
 """
 
-import math
 import os
 import queue
 import select
@@ -33,14 +35,18 @@ from paxos_twisted_client.adapters.background import BackgroundThread
 from paxos_twisted_client.adapters.poll_loop import PollLoop
 from paxos_twisted_client.adapters.sockets import SocketTransport
 from paxos_twisted_client.core.connection import NS_PER_S
-from paxos_twisted_client.core.executor import Call, EventsCall, RequestExecutor
+from paxos_twisted_client.core.executor import Call, RequestExecutor
 from paxos_twisted_client.core.interfaces import PoolIO
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.tasks import BackgroundJob, CancelScope
+from paxos_twisted_client.core.topic_feed import EventsCall
 from paxos_twisted_client.exceptions import OutcomeUnknownError, make_closed_error, make_rejection
 
 CHANNELS_MAX: Final = 16
-"""Maximum number of channels of one client. Further callers wait. Subscriptions do not count."""
+"""Maximum number of channels of one client. Further callers wait. Subscriptions can have as many again."""
+
+LEASE_THREAD: Final = "paxos-leases"
+SUBSCRIPTION_THREAD: Final = "paxos-subscriptions"
 
 WAIT_MAX_S: Final = 0.25
 """Interval at which a waiting call checks whether another thread has closed the client or discarded a channel."""
@@ -100,12 +106,14 @@ class Waiter:
 
 
 class ChannelPool:
-    """The channels of one client in one process."""
+    """The channels of one client in one process. If all are busy, a call goes to `overflow`, or otherwise waits."""
 
-    def __init__(self, create_pool: Callable[[PoolIO], Pool], timeout_s: float, size_max: float) -> None:
+    def __init__(
+        self, create_pool: Callable[[PoolIO], Pool], timeout_s: float, overflow: Callable[[Call], None] | None = None
+    ) -> None:
         self._create_pool = create_pool
         self._timeout_s = timeout_s
-        self._size_max = size_max
+        self._overflow = overflow
         # The references are weak, so that a channel that an interrupted call loses stops counting toward the limit.
         self._loops: dict[ref[Channel], PollLoop] = {}
         self._idle: list[Channel] = []
@@ -119,6 +127,9 @@ class ChannelPool:
         combined: list[Waiter] = []
         try:
             channel = self._take()
+            if channel is None and self._overflow is not None:
+                self._overflow(call)
+                return
             if channel is None:
                 waiter = Waiter(call, started_ns)
                 channel = self._wait(waiter)
@@ -169,11 +180,11 @@ class ChannelPool:
         except IndexError:
             pass
         self._discard_lost()
-        if len(self._loops) >= self._size_max:
+        if len(self._loops) >= CHANNELS_MAX:
             return None
         channel = Channel(self._create_pool)
         self._loops[ref(channel)] = channel.loop
-        return channel if len(self._loops) <= self._size_max else None  # Another thread may have added one too.
+        return channel if len(self._loops) <= CHANNELS_MAX else None  # Another thread may have added one too.
 
     def _wait(self, waiter: Waiter) -> Channel | None:
         """Return a channel on which to run the call, or None if another thread has run it."""
@@ -249,7 +260,7 @@ class BlockingRunner:
 
     def __init__(self, create_pool: Callable[[PoolIO], Pool], timeout_s: float) -> None:
         self._create_pool = create_pool
-        self._threads: dict[int, BackgroundThread] = {}  # By process ID.
+        self._threads: dict[tuple[int, str], BackgroundThread] = {}  # By process ID and name.
         self._create_channels = partial(ChannelPool, create_pool, timeout_s)
         self._channels: dict[int, tuple[ChannelPool, ChannelPool]] = {}  # Process ID -> (requests, subscriptions).
         self._is_closed = False
@@ -280,19 +291,11 @@ class BlockingRunner:
 
     async def run_in_background(self, job: BackgroundJob, limit_s: float | None) -> None:
         """Start `job` in this process's background thread, and block until its callback, or at most for `limit_s`."""
-        if sys.is_finalizing():  # Daemon threads no longer run. A suspended generator can still end its block now.
-            raise make_closed_error()
-        self._enter_process()
-        pid = os.getpid()
-        if pid not in self._threads:
-            thread = BackgroundThread(self._create_pool)
-            if self._threads.setdefault(pid, thread) is not thread or self._is_closed:
-                thread.close()
-        self._threads[pid].run(job, limit_s)
+        self._ensure_thread(LEASE_THREAD).run(job, limit_s)
 
     def post(self, job: BackgroundJob) -> None:
         """Start `job` in this process's background thread, if it has one. A finalizer may call this."""
-        if thread := self._threads.get(os.getpid()):
+        if thread := self._threads.get((os.getpid(), LEASE_THREAD)):
             thread.post(job, lambda: None)
 
     def open_scope(self) -> CancelScope:
@@ -302,11 +305,27 @@ class BlockingRunner:
     def close(self) -> None:
         """Close the connections without blocking. Calls in other threads fail."""
         self._is_closed = True
-        if thread := self._threads.get(os.getpid()):
-            thread.close()
+        for name in LEASE_THREAD, SUBSCRIPTION_THREAD:
+            if thread := self._threads.get((os.getpid(), name)):
+                thread.close()
         for pools in list(self._channels.values()):
             for channels in pools:
                 channels.close()
+
+    def _perform_in_thread(self, call: Call) -> None:
+        self._ensure_thread(SUBSCRIPTION_THREAD).perform(call)
+
+    def _ensure_thread(self, name: str) -> BackgroundThread:
+        """Return one of this process's background threads, after starting it if necessary."""
+        if sys.is_finalizing():  # Daemon threads no longer run. A suspended generator can still end its block now.
+            raise make_closed_error()
+        self._enter_process()
+        key = os.getpid(), name
+        if key not in self._threads:
+            thread = BackgroundThread(self._create_pool, name)
+            if self._threads.setdefault(key, thread) is not thread or self._is_closed:
+                thread.close()
+        return self._threads[key]
 
     def _enter_process(self) -> tuple[ChannelPool, ChannelPool]:
         """Create this process's channel pools. A forked child must not use its parent's sessions or sockets."""
@@ -314,6 +333,7 @@ class BlockingRunner:
         for parent in set(self._channels) - {pid}:
             for channels in self._channels.pop(parent, ()):
                 channels.close_inherited()
-            if thread := self._threads.pop(parent, None):
-                thread.close_sockets()
-        return self._channels.setdefault(pid, (self._create_channels(CHANNELS_MAX), self._create_channels(math.inf)))
+            for name in LEASE_THREAD, SUBSCRIPTION_THREAD:
+                if thread := self._threads.pop((parent, name), None):
+                    thread.close_sockets()
+        return self._channels.setdefault(pid, (self._create_channels(), self._create_channels(self._perform_in_thread)))

@@ -5,14 +5,16 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from paxos_twisted.common.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
 from paxos_twisted.protocol.client import WatchCursor
+from paxos_twisted_client.core.call import BaseCall
 from paxos_twisted_client.core.connection import NS_PER_S
 from paxos_twisted_client.core.incarnation import RECOVERED, describe_recovery
 from paxos_twisted_client.core.interfaces import Timer
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import FAILED, OK, Request, Session, WindowFullError
-from paxos_twisted_client.core.subscription import Subscriber, Subscription
+from paxos_twisted_client.core.subscription import Subscriber, make_subscription_error
+from paxos_twisted_client.core.subscription_pools import SubscriptionPools
+from paxos_twisted_client.core.topic_feed import EventsCall, TopicFeed
 from paxos_twisted_client.exceptions import (
     ClusterRecoveredError,
     OutcomeUnknownError,
@@ -25,29 +27,7 @@ CONCURRENCY_MAX: Final = OUTSTANDING_MAX // 4
 """A cap on concurrent requests, well below the session window so that one slow request does not fill it."""
 
 
-class _BaseCall:
-    """The outcome of a call, for which an adapter waits."""
-
-    started_ns = 0
-    """The time from which the deadline counts."""
-    timeout_s: float | None = None
-    """The time limit, if it differs from that of the pool."""
-    is_done = False
-    result: Any = None
-    error: Exception | None = None
-    on_done: Callable[[], object] | None = None
-
-    def finish(self, result: Any = None, error: Exception | None = None) -> None:
-        """Record the outcome and notify the adapter, unless the call has ended or been canceled."""
-        if not self.is_done:
-            self.is_done = True
-            self.result = result
-            self.error = error
-            if self.on_done is not None:
-                self.on_done()
-
-
-class OperationCall(_BaseCall):
+class OperationCall(BaseCall):
     """A call that executes one operation. Its result is the application's."""
 
     attempt: tuple[Session, Request] | None = None
@@ -61,20 +41,6 @@ class OperationCall(_BaseCall):
 
     def on_request_done(self, request: Request) -> None:
         """Observe a completed request. This class does not keep it, which would create a reference cycle."""
-
-
-class EventsCall(_BaseCall):
-    """A call that waits for the next events of a topic. Its result is (first position, events)."""
-
-    subscription: Subscription | None = None
-
-    def __init__(self, topic: str, start: int, incarnation: str = "") -> None:
-        self.topic = topic
-        self.start = start
-        self.incarnation = incarnation
-        """The cluster incarnation that `start` and the result refer to."""
-        self.awaited_position: int | None = None
-        """The position of the next event, if a node has confirmed the subscription before there was one."""
 
 
 class WatchCall(EventsCall):
@@ -91,7 +57,7 @@ class WatchCall(EventsCall):
         """A revision that the caller has received in part, or 0. The call also ends once the cursor has passed it."""
 
 
-class SleepCall(_BaseCall):
+class SleepCall(BaseCall):
     """A call that only waits."""
 
     def __init__(self, delay_s: float) -> None:
@@ -112,6 +78,8 @@ class RequestExecutor:
         # timeouts therefore neither wait nor count as running.
         self._waiting: OrderedDict[OperationCall, None] = OrderedDict()
         self._sleeping: dict[SleepCall, Timer] = {}
+        self._subscription_pools = SubscriptionPools(pool)
+        self._feeds: dict[tuple[str, str], TopicFeed] = {}  # By topic and incarnation.
         self._is_closed = False
 
     def start(self, call: Call, started_ns: int) -> None:
@@ -122,8 +90,10 @@ class RequestExecutor:
             call.finish(error=make_closed_error())
         elif isinstance(call, SleepCall):
             self._sleeping[call] = self.pool.call_later(call.delay_s, self._wake, call)
+        elif isinstance(call, WatchCall):
+            self._watch(call)
         elif isinstance(call, EventsCall):
-            self._subscribe(call)
+            self._fetch_events(call)
         elif self.pool.incarnations.is_unreported and not call.is_background:
             self._report_recovery(call)
         elif call.timeout_s or (self._running < CONCURRENCY_MAX and not self._waiting):
@@ -135,8 +105,8 @@ class RequestExecutor:
         """Abandon a call. It is not retried, but a request that has been sent may still be applied."""
         call.is_done = True
         if isinstance(call, EventsCall):
-            if call.subscription is not None:
-                call.subscription.close()
+            if call.on_cancel is not None:
+                call.on_cancel(call)
         elif isinstance(call, SleepCall):
             if timer := self._sleeping.pop(call, None):
                 timer.cancel()
@@ -155,7 +125,7 @@ class RequestExecutor:
             call, timer = self._sleeping.popitem()
             timer.cancel()
             call.finish(error=make_closed_error())
-        self.pool.close(on_closed)
+        self._subscription_pools.close(on_closed)
 
     def _wake(self, call: SleepCall) -> None:
         del self._sleeping[call]
@@ -218,31 +188,24 @@ class RequestExecutor:
             cause = self.pool.last_error or "too many concurrent calls"
             call.finish(error=make_rejection("timeout", f"not sent within {timeout_s:g} s ({cause})"))
 
-    def _subscribe(self, call: EventsCall) -> None:
-        if type(call) is EventsCall and len(self.pool.subscriptions) >= SUBSCRIPTIONS_PER_CONNECTION_MAX:
-            text = f"a client can have {SUBSCRIPTIONS_PER_CONNECTION_MAX} subscriptions; open another client for more"
-            call.finish(error=ValueError(text))
-            return
+    def _fetch_events(self, call: EventsCall) -> None:
+        key = call.topic, call.incarnation
+        if key not in self._feeds:
+            self._feeds[key] = TopicFeed(*key, self._subscription_pools, partial(self._feeds.pop, key))
+        self._feeds[key].add(call)
 
-        def on_events(first: Any, events: Sequence[Any]) -> None:
-            call.incarnation = subscription.incarnation
-            if isinstance(call, WatchCall):
-                call.cursor = first
-            if events or (isinstance(call, WatchCall) and 0 < call.open_revision < first[0]):
-                subscription.close()
-                call.finish((first, events))
-            elif not isinstance(call, WatchCall):
-                call.awaited_position = first
+    def _watch(self, call: WatchCall) -> None:
+        def on_changes(cursor: WatchCursor, events: Sequence[Any]) -> None:
+            call.incarnation = watch.incarnation
+            call.cursor = cursor
+            if events or 0 < call.open_revision < cursor[0]:
+                watch.close()
+                call.finish((cursor, events))
 
         def on_error(reason: str, text: str) -> None:
-            call.finish(error=ClusterRecoveredError(text) if reason == RECOVERED else make_rejection(reason, text))
+            call.finish(error=make_subscription_error(reason, text))
 
         timeout_s = call.timeout_s or self.pool.timeouts.request_s
-        if isinstance(call, WatchCall):
-            subscriber = Subscriber(on_events, None, on_error, timeout_s, call.incarnation)
-            subscription = self.pool.watch(*call.range, call.cursor, subscriber)
-        else:
-            subscription = self.pool.subscribe(
-                call.topic, call.start, on_events, on_error=on_error, incarnation=call.incarnation, timeout_s=timeout_s
-            )
-        call.subscription = subscription
+        subscriber = Subscriber(on_changes, None, on_error, timeout_s, call.incarnation)
+        watch = self.pool.watch(*call.range, call.cursor, subscriber)
+        call.on_cancel = lambda _: watch.close()

@@ -175,6 +175,8 @@ class Pool:
         self.steps: deque[DiscoveryStep] = deque(maxlen=DISCOVERY_STEPS_MAX)
         self.last_error = ""  # Human-readable; cleared once a node returns a result.
         self._io = io
+        self._configured_addresses = addresses
+        self._application = application
         self._cluster = cluster
         self._identity = identity
         self._tokens = TokenChoice(identity)
@@ -221,6 +223,19 @@ class Pool:
         )
         self.sessions[session.client] = session
         return session
+
+    def create_sibling(self) -> Pool:
+        """Create another pool for the same client. It keeps no standby connections, to spare the nodes."""
+        return Pool(
+            self._configured_addresses,
+            cluster=self._cluster,
+            application=self._application,
+            timeouts=self.timeouts,
+            identity=self._identity,
+            io=self._io._replace(runs_while_idle=False),
+            max_staleness_ms=self.max_staleness_ms,
+            view=self._view,
+        )
 
     def subscribe(
         self,

@@ -14,9 +14,17 @@ from paxos_twisted_client.core.connection import NodeConnection
 from paxos_twisted_client.core.incarnation import RECOVERED, describe_recovery
 from paxos_twisted_client.core.interfaces import PoolIO, Timer
 from paxos_twisted_client.core.route import Route
+from paxos_twisted_client.exceptions import ClusterRecoveredError, PaxosError, make_rejection
 
 PROBE_INTERVAL_S: Final = 2.0
 """Idle time after which the subscription is resent as a liveness probe, subject to the read timeout."""
+
+_DENIAL_PREFIX: Final = format_subscription_denial("").removesuffix("''")
+
+
+def make_subscription_error(reason: str, text: str) -> PaxosError:
+    """Create the exception for the arguments of `Subscriber.on_error`."""
+    return ClusterRecoveredError(text) if reason == RECOVERED else make_rejection(reason, text)
 
 
 class Subscriber(NamedTuple):
@@ -45,6 +53,8 @@ class Subscription:
         """The position of the next event. Before the first reply it may be negative, counting from the end."""
         self.incarnation = subscriber.incarnation
         """The cluster incarnation that `position` refers to, or "" if it is not known yet."""
+        self.horizon: int | None = None
+        """The `Events.horizon` of the latest reply."""
         self.connection: NodeConnection | None = None
         """The connection that currently carries the subscription."""
         self.is_closed = False
@@ -55,7 +65,8 @@ class Subscription:
         self._requested_ns: int | None = None  # Send time of the unanswered subscribe request, if any.
         self._has_delivered = False
         self._probe_timer: Timer | None = None
-        self._deadline_timer: Timer | None = None  # Runs while the subscription waits for any node to reply.
+        self._silent_since_ns: int | None = None  # Set while the subscription waits for any node to reply.
+        self._deadline_timer: Timer | None = None
         self._start_deadline()
 
     # Public interface
@@ -69,6 +80,14 @@ class Subscription:
         self._cancel_deadline()
         self._cancel_probe()
         self._unsubscribe()
+
+    def measure_silence_ns(self, now_ns: int) -> int:
+        """Return the time for which the subscription has been waiting for any node to reply, or 0."""
+        return 0 if self._silent_since_ns is None else now_ns - self._silent_since_ns
+
+    def describe_timeout(self, timeout_s: float) -> str:
+        """Return the error message for a silence that has lasted too long."""
+        return f"no reply within {timeout_s:g} s ({self._route.explain_delay(self._silent_since_ns or 0)})"
 
     # Called by the pool
 
@@ -94,6 +113,10 @@ class Subscription:
             self._requested_ns = None
             self._cancel_probe()
             self.connection = None
+            if connection.protocol_error.startswith(_DENIAL_PREFIX):
+                # Each forbidden topic closes the connection once. The node has answered, so a series of them must not
+                # make the permitted subscriptions time out.
+                self._cancel_deadline()
             self._start_deadline()
             if connection.protocol_error == format_subscription_denial(self.topic):
                 self.fail("forbidden", connection.protocol_error)
@@ -117,6 +140,7 @@ class Subscription:
             self.fail(events.reason, events.text)
             return
         first, received = events.first, events.events
+        self.horizon = events.horizon
         if self.position < 0:
             self.position = first
         if events.oldest_retained > self.position:
@@ -187,16 +211,17 @@ class Subscription:
             self._requested_ns = pending_ns
 
     def _start_deadline(self) -> None:
-        if self._deadline_timer is None and self._subscriber.timeout_s is not None:
-            self._deadline_timer = self._io.call_later(self._subscriber.timeout_s, self._on_deadline, self._io.now_ns())
+        if self._silent_since_ns is None:
+            self._silent_since_ns = self._io.now_ns()
+            if (timeout_s := self._subscriber.timeout_s) is not None:
+                self._deadline_timer = self._io.call_later(timeout_s, self._on_deadline, timeout_s)
 
-    def _on_deadline(self, since_ns: int) -> None:
+    def _on_deadline(self, timeout_s: float) -> None:
         self._deadline_timer = None
-        self.fail(
-            "timeout", f"no reply within {self._subscriber.timeout_s:g} s ({self._route.explain_delay(since_ns)})"
-        )
+        self.fail("timeout", self.describe_timeout(timeout_s))
 
     def _cancel_deadline(self) -> None:
+        self._silent_since_ns = None
         timer, self._deadline_timer = self._deadline_timer, None
         if timer is not None:
             timer.cancel()
