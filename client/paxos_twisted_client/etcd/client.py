@@ -388,7 +388,7 @@ class EtcdClient[Runner: AnyRunner](BaseClient[Runner]):
         """Refer to a lock, without sending a request. Waiters are served in order, and the lock is not reentrant.
 
         Args:
-            name: The lock's name. No other keys may have the prefix `NAME/`.
+            name: The lock's name. Only the keys of other locks, such as `NAME/OTHER`, may have the prefix `NAME/`.
             identifier: The name under which others see this contender. The default is `HOST:PID`.
             ttl: The seconds after which the lock is released if this process dies. The minimum is 2.
             timeout: The maximum wait in seconds. With 0, fail if the lock is taken. With None, also wait out outages.
@@ -399,7 +399,7 @@ class EtcdClient[Runner: AnyRunner](BaseClient[Runner]):
         Raises:
             LockTimeoutError: On entry, the lock was still taken after the timeout.
             UnavailableError: On entry, the cluster has not answered within the timeout.
-            RejectedError: On entry, another key has the prefix `NAME/`.
+            RejectedError: On entry, an ordinary key is stored directly under `NAME/`.
             LockLostError: On exit, the lock was lost during the block.
         """
         options = check_lock_options(name, identifier, ttl, timeout, self._request_timeout_s)
@@ -437,7 +437,7 @@ class EtcdClient[Runner: AnyRunner](BaseClient[Runner]):
         """Refer to an election, without sending a request.
 
         Args:
-            name: The election's name. No other keys may have the prefix `NAME/`.
+            name: The election's name, to which the same rule applies as to that of a `lock`.
 
         Returns:
             The election, in which this client can campaign or observe.

@@ -6,27 +6,24 @@ import socket
 import sys
 import threading
 import weakref
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
-from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.apps.etcd.limits import LEASE_TTL_MAX_S, LEASE_TTL_MIN_S
 from paxos_twisted.apps.etcd.locks import describe_contender
 from paxos_twisted_client.adapters.blocking import BlockingRunner
 from paxos_twisted_client.etcd.hold import Hold
 from paxos_twisted_client.etcd.keeper import EXPIRY_AGE, LeaseKeeper
 from paxos_twisted_client.etcd.periods import PeriodKeeper, PeriodTakenError, read_wall_clock_ms
-from paxos_twisted_client.etcd.queue import LockKeeper, check_contender, read_queue
+from paxos_twisted_client.etcd.queue import Execute, LockKeeper, list_contenders
 from paxos_twisted_client.etcd.requests import decode_key, encode_key
 from paxos_twisted_client.exceptions import LeaseLostError, LockLostError, LockTimeoutError
 from paxos_twisted_client.kv import to_bytes
 from paxos_twisted_client.runners import AnyRunner, runner_method
-
-Execute = Callable[[ops.EtcdOp], Awaitable[Any]]
 
 ONCE_TIMEOUT_MIN_S: Final = 2.0
 """The shortest wait of `once`. A host that has just taken the lock needs a moment to record the period."""
@@ -312,11 +309,7 @@ class Mutex[Runner: AnyRunner](Acquisition[Runner, Lock], Lock):
         Raises:
             RejectedError: Another key is stored under the lock's name.
         """
-        name = self._options.name
-        result: ops.RangeResult = await self._execute(read_queue(name))
-        for kv in result.kvs:
-            check_contender(name, kv)
-        return [describe_contender(kv) for kv in result.kvs]
+        return [describe_contender(kv) for kv in await list_contenders(self._execute, self._options.name)]
 
 
 class Once[Runner: AnyRunner](Acquisition[Runner, Run | None]):

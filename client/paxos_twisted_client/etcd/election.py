@@ -2,12 +2,13 @@
 
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from typing import Any
 
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted_client.core.executor import WatchCall
 from paxos_twisted_client.core.incarnation import IncarnationTracker
-from paxos_twisted_client.etcd.coordination import Execute, Mutex, check_lock_options
-from paxos_twisted_client.etcd.queue import check_contender, read_queue
+from paxos_twisted_client.etcd.coordination import Mutex, check_lock_options
+from paxos_twisted_client.etcd.queue import Execute, find_first, read_queue
 from paxos_twisted_client.etcd.requests import execute_until_done, make_range, wait_for_changes
 from paxos_twisted_client.exceptions import CompactedError
 from paxos_twisted_client.runners import AnyRunner, runner_iterator, runner_method
@@ -53,8 +54,8 @@ class Election[Runner: AnyRunner]:
         Returns:
             The value of its campaign, or None if there is no candidate.
         """
-        result: ops.RangeResult = await self._execute(self._read_leader)
-        return self._get_leader(result)
+        leader, _ = await find_first(self._execute, self._name, self._read_leader)
+        return None if leader is None else leader.value
 
     @runner_iterator
     async def observe(self) -> AsyncIterator[bytes | None]:
@@ -66,22 +67,17 @@ class Election[Runner: AnyRunner]:
         Raises:
             ClusterRecoveredError: The cluster was restored or recreated.
         """
-        result = await self._execute(self._read_leader)
-        previous = None
+        leader, revision = await find_first(self._execute, self._name, self._read_leader)
         incarnation = self._incarnations.latest
         while True:
-            if (kvs := result.kvs) != previous:
-                yield self._get_leader(result)
-            key, range_end = (kvs[0].key, b"") if kvs else self._queue
-            with suppress(CompactedError):
-                await wait_for_changes(
-                    self.runner.perform, WatchCall(key, range_end, (result.revision + 1, 0), incarnation)
-                )
-            result = (await execute_until_done(self.runner.perform, self._read_leader)).result
-            previous = kvs
+            yield None if leader is None else leader.value
+            previous = leader
+            while leader == previous:
+                key, range_end = self._queue if leader is None else (leader.key, b"")
+                call = WatchCall(key, range_end, (revision + 1, 0), incarnation)
+                with suppress(CompactedError):
+                    await wait_for_changes(self.runner.perform, call)
+                leader, revision = await find_first(self._read_through_outages, self._name, self._read_leader)
 
-    def _get_leader(self, result: ops.RangeResult) -> bytes | None:
-        if not result.kvs:
-            return None
-        check_contender(self._name, result.kvs[0])
-        return result.kvs[0].value
+    async def _read_through_outages(self, query: ops.Range) -> Any:
+        return (await execute_until_done(self.runner.perform, query)).result

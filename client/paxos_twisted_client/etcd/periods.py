@@ -16,11 +16,9 @@ import msgspec
 
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted_client.core.tasks import perform
-from paxos_twisted_client.etcd.queue import LockKeeper
+from paxos_twisted_client.etcd.queue import RECORD_SUFFIX, LockKeeper
 from paxos_twisted_client.etcd.requests import RETRY_DELAY_S, decode_key, encode_key, sleep
 from paxos_twisted_client.exceptions import RejectedError
-
-RECORD_SUFFIX: Final = ".last-run"
 
 CLOCK_TOLERANCE_MS: Final = 60_000
 """Time by which a recorded period may lie in the future."""

@@ -3,10 +3,16 @@
 A lock is a queue of keys NAME/LEASE, ordered by their create revisions, as in etcd's `concurrency.Mutex`. The oldest
 key holds the lock, and each key's value names its client. Each waiter watches only its predecessor [ZooKeeper, 2.4].
 Each attempt has its own lease, so revoking that both removes the key and invalidates a put that is still in transit.
+
+The prefix NAME/ also covers the keys of locks with names such as NAME/OTHER, which are skipped. Clients that do not
+skip them wait for more keys than necessary, but never for fewer, so they are still excluded.
 """
 
 import logging
-from typing import Final
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from msgspec.structs import replace
 
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.apps.etcd.locks import describe_contender, find_lock_name, make_lock_key
@@ -22,6 +28,14 @@ from paxos_twisted_client.etcd.requests import (
     wait_for_changes,
 )
 from paxos_twisted_client.exceptions import LeaseLostError, LockTimeoutError, PaxosError, RejectedError
+
+Execute = Callable[[ops.EtcdOp], Awaitable[Any]]
+
+RECORD_SUFFIX: Final = ".last-run"
+"""The end of the key in which `once` records a period."""
+
+READ_GROWTH: Final = 8
+"""Factor by which the limit of a query grows while it finds only the keys of other locks."""
 
 FALLBACK_POLL_S: Final = 1.0
 """Interval at which the queue is read if it cannot be watched."""
@@ -39,21 +53,56 @@ _log = logging.getLogger(__name__)
 
 
 def read_queue(name: str, *, limit: int = 0) -> ops.Range:
-    """Return the query for the keys of a lock, with the holder first."""
+    """Return the query for the keys under a lock's name, with the oldest first."""
     return ops.Range(*make_range(name + "/"), limit, 0, ops.SortOrder.ASCEND, ops.SortTarget.CREATE)
+
+
+def is_nested(name: str, kv: ops.KeyValue) -> bool:
+    """Return whether a key under a lock's name belongs to a longer name, so that it has no place in the queue."""
+    rest = kv.key.removeprefix(encode_key(name + "/"))
+    return b"/" in rest or rest.endswith(RECORD_SUFFIX.encode())
 
 
 def check_contender(name: str, kv: ops.KeyValue) -> None:
     """Raise `RejectedError` if a key in the queue of a lock does not stand for a contender.
 
-    Every client takes such a key for the holder, and it is never released. Skipping it is no option, because
-    `etcdctl lock` and clients of version 0.5.0 wait for it.
+    Such a key is never released. Skipping it is no option, because it may be that of a holder who has overwritten it
+    without its lease.
     """
     if find_lock_name(kv.key, kv.lease) != encode_key(name):
         raise RejectedError(
             "foreign-key",
             f"the key {decode_key(kv.key)!r} blocks lock {name!r}; delete it, and store nothing under {name + '/'!r}",
         )
+
+
+async def list_contenders(execute: Execute, name: str) -> list[ops.KeyValue]:
+    """Return the holder and the waiters of a lock, in order."""
+    contenders = _skip_nested(name, await execute(read_queue(name)))
+    for kv in contenders:
+        check_contender(name, kv)
+    return contenders
+
+
+async def find_first(
+    execute: Callable[[ops.Range], Awaitable[Any]], name: str, query: ops.Range
+) -> tuple[ops.KeyValue | None, int]:
+    """Return the first contender in the order of a query, if any, and the revision at which that was true.
+
+    Each attempt starts from the beginning. Pages would mix revisions, and could show a waiter as the holder.
+    """
+    while not (kvs := _skip_nested(name, result := await execute(query))) and result.more:
+        query = replace(query, limit=READ_GROWTH * query.limit)
+    if not kvs:
+        return None, result.revision
+    check_contender(name, kvs[0])
+    return kvs[0], result.revision
+
+
+def _skip_nested(name: str, result: ops.RangeResult | ops.DeferredResult) -> list[ops.KeyValue]:
+    if isinstance(result, ops.DeferredResult):
+        raise RejectedError("limit", f"the keys under {name + '/'!r} exceed 4 MiB; give lock {name!r} another name")
+    return [kv for kv in result.kvs if not is_nested(name, kv)]
 
 
 class LockKeeper(LeaseKeeper):
@@ -122,12 +171,21 @@ class LockKeeper(LeaseKeeper):
         put = ops.Put(self.key, self._value, self.lease_id)
         result = (await self._execute(ops.Txn((is_empty,), (put,), (read_queue(self.name, limit=1),)))).result
         self._revision = self.token = result.revision
-        if not result.succeeded:
-            (holder,) = result.responses[0].kvs
-            if holder.key != self.key:  # Otherwise, an attempt whose reply was lost has created it.
-                check_contender(self.name, holder)
-                raise self._make_taken_error(holder)
-            self.token = holder.create_revision
+        if result.succeeded:
+            return
+        (oldest,) = result.responses[0].kvs
+        if oldest.key == self.key:  # An attempt whose reply was lost has created it.
+            self.token = oldest.create_revision
+        elif not is_nested(self.name, oldest):
+            check_contender(self.name, oldest)
+            raise self._make_taken_error(oldest)
+        else:  # No comparison can tell the keys of other locks from those of this one, so it must join after all.
+            await self._enqueue()
+            while self._has_predecessor:
+                holder = await self._find_holder()
+                if holder is not None and holder.key != self.key:
+                    raise self._make_taken_error(holder)
+                await self._find_predecessor()
 
     async def _enqueue(self) -> bytes | None:
         """Create the key, unless an attempt whose reply was lost has done so, and return the key before it."""
@@ -135,34 +193,40 @@ class LockKeeper(LeaseKeeper):
         create = self._read_newest(), ops.Put(self.key, self._value, self.lease_id)
         result = (await self._execute(ops.Txn((is_absent,), create, (ops.Range(self.key, keys_only=True),)))).result
         self._revision = self.token = result.revision
-        if result.succeeded:
-            return self._accept_predecessor(result.responses[0])
-        self.token = result.responses[0].kvs[0].create_revision
+        kvs = result.responses[0].kvs
+        if not result.succeeded:
+            self.token = kvs[0].create_revision
+        elif not kvs:
+            return self._accept_predecessor(None)
+        elif not is_nested(self.name, kvs[0]):
+            check_contender(self.name, kvs[0])
+            return self._accept_predecessor(kvs[0])
         return await self._find_predecessor()
 
     async def _find_predecessor(self) -> bytes | None:
         """Return the key before this one, or raise `LeaseLostError` if this one was deleted."""
-        op = ops.ReadTxn((self._is_queued,), (self._read_newest(self.token - 1),))
-        while (result := (await self._execute(op)).result).revision < self._revision:  # `max_staleness` allows this.
+        query = self._read_newest(self.token - 1)
+        predecessor, self._revision = await find_first(self._read_while_queued, self.name, query)
+        return self._accept_predecessor(predecessor)
+
+    async def _read_while_queued(self, query: ops.Range) -> Any:
+        op = ops.ReadTxn((self._is_queued,), (query,))
+        while (result := await self._read(op)).revision < self._revision:  # `max_staleness` allows this.
             await sleep(perform, RETRY_DELAY_S)
         if not result.succeeded:
             raise LeaseLostError("its key was deleted")
-        self._revision = result.revision
-        return self._accept_predecessor(result.responses[0])
+        return result.responses[0]
 
-    def _accept_predecessor(self, newest: ops.RangeResult) -> bytes | None:
-        self._has_predecessor = bool(newest.kvs)
-        if not newest.kvs:
-            return None
-        check_contender(self.name, newest.kvs[0])
-        return newest.kvs[0].key
+    def _accept_predecessor(self, predecessor: ops.KeyValue | None) -> bytes | None:
+        self._has_predecessor = predecessor is not None
+        return None if predecessor is None else predecessor.key
 
     async def _find_holder(self) -> ops.KeyValue | None:
-        result: ops.RangeResult = (await self._execute(read_queue(self.name, limit=1))).result
-        if not result.kvs:
-            return None
-        check_contender(self.name, result.kvs[0])
-        return result.kvs[0]
+        holder, _ = await find_first(self._read, self.name, read_queue(self.name, limit=1))
+        return holder
+
+    async def _read(self, op: ops.EtcdOp) -> Any:
+        return (await self._execute(op)).result
 
     async def _time_out(self, timeout_s: float) -> None:
         """Fail with `LockTimeoutError` only if a recent reply has shown that the lock is taken.

@@ -151,6 +151,20 @@ def test_python_and_go_exclude_each_other(cluster: LocalCluster, store: Store) -
                     pass
 
 
+@core
+@pytest.mark.requires("etcdctl")
+def test_nested_lock_does_not_hide_a_holder_in_go(cluster: LocalCluster, store: Store) -> None:
+    lock = store.lock("tenant/7", ttl=60)
+    with Etcdctl(cluster).start("lock tenant/7 --ttl 60") as read_lines:
+        (key,) = read_lines(1)
+        with store.lock("tenant/7/invoices", ttl=60):
+            assert lock.contenders() == [key]
+            assert not lock.acquire(timeout=0.3)
+            store.delete(key)
+            assert lock.acquire(timeout=60)
+            assert lock.release()
+
+
 def test_large_values_can_be_listed_and_watched(store: Store) -> None:
     expected = [(f"large/{index:02}", bytes([index]) * 500_000) for index in range(20)]
     _, events = store.list_and_watch("large/")

@@ -446,6 +446,45 @@ async def test_foreign_key_is_named(sim: Simulation, store: Store) -> None:
             assert [key async for key, _ in store.items()] == ["l/last"]
 
 
+@simulated
+async def test_nested_names_are_independent(sim: Simulation, store: Store) -> None:
+    async with store.once("l/job", every=60):  # This leaves its record.
+        pass
+    nested = [store.lock(name) for name in ("l/", "l/a/b", *(f"l/{index}" for index in range(9)))]
+    for lock in nested:
+        assert await lock.acquire(timeout=0)
+    ann, bob = store.lock("l", "ann"), store.lock("l", "bob")
+    assert await ann.acquire(timeout=0)
+    assert await store.lock("l/between").acquire()
+    assert not await bob.acquire(timeout=0)
+    bob_waits = bob.acquire()
+    await sim.sleep(0.1)
+    assert await ann.contenders() == ["ann", "bob"]
+    assert not bob_waits.called
+    assert await ann.release()
+    assert await bob_waits
+    assert all(lock.is_held for lock in nested)
+
+
+@simulated
+async def test_one_try_of_a_crowd_succeeds_beside_a_nested_lock(sim: Simulation, store: Store) -> None:
+    assert await store.lock("l/nested").acquire()
+    outcomes = await gatherResults([store.lock("l").acquire(timeout=0) for _ in range(10)])
+    assert outcomes.count(True) == len(await store.lock("l").contenders()) == 1
+
+
+@simulated
+async def test_election_ignores_a_nested_one(sim: Simulation, store: Store) -> None:
+    election = store.election("db")
+    seen = sim.start(take(election.observe(), 3))
+    async with store.election("db/replica").campaign("bob"):
+        assert await election.leader() is None
+        async with election.campaign("ann"):
+            await sim.sleep(0.1)
+            assert await election.leader() == b"ann"
+        assert await seen == [None, b"ann", None]
+
+
 def test_long_wait_and_loss_are_logged(caplog: pytest.LogCaptureFixture) -> None:
     async def run() -> None:
         holder = store.lock("l", "ann")
