@@ -42,8 +42,8 @@ DESTRUCTIVE_COMMANDS: Final = frozenset({"delete", "remove", "close"})
 LOSS_MAX: Final = 0.9
 """The maximum simulated message loss. Above it, almost no request would complete."""
 
-_DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d)")
-_UNITS: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0}
+_DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d|w)")
+_UNITS: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0, "w": 604_800.0}
 
 
 def parse_addresses(text: str) -> tuple[Address, ...]:

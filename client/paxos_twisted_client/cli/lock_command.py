@@ -46,7 +46,7 @@ The exit code is that of COMMAND, or one of these:
 @click.option(
     "--once-per",
     type=DurationType(),
-    help="Do nothing if any host has started the command in the current period, such as 1h.",
+    help="Do nothing if any host has started the command in the current period, such as 1h, 1d or 1w.",
 )
 @click.option("--identifier", metavar="TEXT", help="The name under which others see this holder. Default: HOST:PID.")
 @shared_options

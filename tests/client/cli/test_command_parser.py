@@ -140,7 +140,9 @@ def test_invalid_transaction_is_rejected(line: str, message: str) -> None:
         CommandBuilder.from_tokens(BANK_CLI, line.split())
 
 
-@pytest.mark.parametrize(("text", "seconds"), [("250ms", 0.25), ("1s", 1.0), ("1.5s", 1.5), ("2m", 120.0)])
+@pytest.mark.parametrize(
+    ("text", "seconds"), [("250ms", 0.25), ("1s", 1.0), ("1.5s", 1.5), ("2m", 120.0), ("1w", 7 * 86_400)]
+)
 def test_duration_is_parsed(text: str, seconds: float) -> None:
     assert DurationType().convert(text, None, None) == pytest.approx(seconds)
 
