@@ -1,5 +1,6 @@
 """A scheduler that runs on several hosts, and starts each job once per period. It needs the etcd application."""
 
+import os
 import socket
 import time
 from datetime import timedelta
@@ -22,7 +23,7 @@ def run_due_jobs(leader: Lock) -> None:
 with connect(application="etcd") as store:
     while True:
         try:
-            with store.election("scheduler").campaign(socket.gethostname()) as leadership:
+            with store.election("scheduler").campaign(f"{socket.gethostname()}:{os.getpid()}") as leadership:
                 while not leadership.lost.wait(0.5):
                     run_due_jobs(leadership)
         except PaxosError as error:
