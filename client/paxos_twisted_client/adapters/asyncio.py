@@ -32,11 +32,20 @@ class _TaskScope(CancelScope):
         task.add_done_callback(self._on_task_done)
 
     def cancel(self) -> bool:
-        if self._own_count:
-            _cancel_awaited_group(self._task)
         is_running = self._task.cancel()
         self._own_count += is_running
         return is_running
+
+    def force(self, awaits: int) -> bool:
+        _cancel_awaited_group(self._task)
+        is_running = self.cancel()
+        if is_running and awaits > 1:  # The task takes one step in each iteration of the loop.
+            self._task.get_loop().call_soon(self._force_unless_exited, awaits - 1)
+        return is_running
+
+    def _force_unless_exited(self, awaits: int) -> None:
+        if self._own_count:
+            self.force(awaits)
 
     def exit(self, error: BaseException | None) -> bool:
         self._task.remove_done_callback(self._on_task_done)
@@ -112,6 +121,13 @@ class AsyncioRunner:
     def open_scope(self) -> CancelScope:
         """Return the means to cancel the caller."""
         return _TaskScope()
+
+    def is_cancellation(self, error: BaseException) -> bool:
+        """Return whether an exception tells the caller to stop. That of an awaited task does not."""
+        if not isinstance(error, asyncio.CancelledError):
+            return not isinstance(error, Exception)
+        task = asyncio.current_task(self._loop)
+        return task is not None and task.cancelling() > 0
 
     async def shut_down(self) -> None:
         """Close the client, once its waiters and holders have revoked their leases or `LINGER_S` has passed."""

@@ -302,6 +302,10 @@ class BlockingRunner:
         """Return a scope that does nothing, because a thread cannot be canceled."""
         return CancelScope()
 
+    def is_cancellation(self, error: BaseException) -> bool:
+        """Return whether an exception tells the caller to stop, as `KeyboardInterrupt` and `SystemExit` do."""
+        return not isinstance(error, Exception)
+
     def close(self) -> None:
         """Close the connections without blocking. Calls in other threads fail."""
         self._is_closed = True

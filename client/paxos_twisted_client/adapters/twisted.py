@@ -1,12 +1,12 @@
 """The Twisted adapter, which the library, the command-line clients, the lab and the simulator share."""
 
 import os
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from contextvars import ContextVar, copy_context
-from functools import wraps
+from functools import partial, wraps
 from random import Random
 from time import monotonic_ns
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from twisted.internet.defer import CancelledError, Deferred, FirstError
 from twisted.internet.error import ConnectingCancelledError, ConnectionDone
@@ -164,8 +164,63 @@ def send_request(session: Session, op: Any, idempotency_key: str | None = None) 
     return done
 
 
-_current_task: ContextVar[tuple[Any, Callable[[], None], set[CancelScope]]] = ContextVar("current_task")
-"""The innermost `cancelable` coroutine, the function that cancels it, and its open scopes that have done so."""
+class _ForcedCancellation(BaseException):
+    """The end of a block whose time is up. Twisted's own `CancelledError` is swallowed by any `except Exception`."""
+
+
+class _Task(Deferred[Any]):
+    """The Deferred of a `cancelable` coroutine. It tells the caller's cancellations from those of the scopes."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, Any]) -> None:
+        super().__init__()
+        self.coroutine = coroutine
+        self.cancel_count = 0
+        """The number of times that the caller has canceled the coroutine."""
+        self.canceled_scopes: set[CancelScope] = set()
+        self.forced_scopes: set[CancelScope] = set()
+
+    def start(self) -> None:
+        _current_task.set(self)
+        self._running: Deferred[Any] = Deferred.fromCoroutine(self._drive())
+        self._running.chainDeferred(self)
+
+    def cancel(self) -> None:
+        if self.called:
+            super().cancel()
+        else:
+            self.cancel_count += 1
+            self.interrupt()
+
+    def interrupt(self) -> None:
+        """Cancel whatever the coroutine is awaiting."""
+        self._running.cancel()
+
+    def _drive(self) -> Generator[Any, Any, Any]:
+        """Run the coroutine as `await` would, but do not let any `await` return in a block whose time is up."""
+        resume = partial(self.coroutine.send, None)
+        while True:
+            try:
+                awaited = resume()
+            except StopIteration as stop:
+                return stop.value
+            try:
+                resume = partial(self.coroutine.send, (yield awaited))
+            except GeneratorExit:
+                self.coroutine.close()
+                raise
+            except BaseException as error:
+                resume = partial(self.coroutine.throw, error)
+            if self.forced_scopes:
+                resume = partial(self.coroutine.throw, _ForcedCancellation())
+
+
+_current_task: ContextVar[_Task] = ContextVar("current_task")
+
+
+def _find_running_task() -> _Task | None:
+    task = _current_task.get(None)
+    # Other coroutines can inherit the context.
+    return task if task is not None and cast(Any, task.coroutine).cr_running else None
 
 
 def cancelable[**P, T](function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Deferred[T]]:
@@ -182,13 +237,8 @@ def cancelable[**P, T](function: Callable[P, Coroutine[Any, Any, T]]) -> Callabl
 
     @wraps(function)
     def start(*args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
-        def cancel() -> None:
-            task.cancel()
-
-        coroutine = function(*args, **kwargs)
-        context = copy_context()
-        context.run(_current_task.set, (coroutine, cancel, set[CancelScope]()))
-        task: Deferred[T] = context.run(lambda: Deferred.fromCoroutine(coroutine))
+        task = _Task(function(*args, **kwargs))
+        copy_context().run(task.start)
         return task
 
     return start
@@ -198,26 +248,42 @@ class _DeferredScope(CancelScope):
     """A block in a `cancelable` coroutine."""
 
     def __init__(self) -> None:
-        coroutine, self._cancel, self._canceled_scopes = _current_task.get((None, lambda: None, set[CancelScope]()))
-        if coroutine is None or not coroutine.cr_running:  # Other coroutines can inherit the context.
+        task = _find_running_task()
+        if task is None:
             raise RuntimeError(
                 "this block could not be canceled if its lease were lost; decorate the coroutine function with "
                 "@paxos_twisted_client.adapters.twisted.cancelable"
             )
-        self._coroutine = coroutine
+        self._task = task
+        self._earlier_count = task.cancel_count
 
     def cancel(self) -> bool:
-        self._canceled_scopes.add(self)
-        self._cancel()
-        return self._coroutine.cr_frame is not None
+        self._task.canceled_scopes.add(self)
+        self._task.interrupt()
+        return not self._task.called
+
+    def force(self, awaits: int) -> bool:
+        del awaits  # From now on, none returns.
+        self._task.forced_scopes.add(self)
+        return self.cancel()
 
     def exit(self, error: BaseException | None) -> bool:
-        was_canceled = self in self._canceled_scopes
-        self._canceled_scopes.discard(self)
-        while isinstance(error, FirstError):  # `gatherResults` wraps the cancellation.
-            error = error.subFailure.value
-        is_cancellation = isinstance(error, CancelledError | ConnectingCancelledError)
-        return is_cancellation and was_canceled and not self._canceled_scopes
+        task = self._task
+        was_canceled = self in task.canceled_scopes
+        task.canceled_scopes.discard(self)
+        task.forced_scopes.discard(self)
+        is_only_cause = was_canceled and not task.canceled_scopes and task.cancel_count == self._earlier_count
+        if isinstance(error, _ForcedCancellation):
+            if not is_only_cause and not task.forced_scopes:  # The code outside the block expects the usual exception.
+                raise CancelledError from error
+            return is_only_cause
+        return is_only_cause and _is_canceled_error(error)
+
+
+def _is_canceled_error(error: BaseException | None) -> bool:
+    while isinstance(error, FirstError):  # `gatherResults` wraps the cancellation.
+        error = error.subFailure.value
+    return isinstance(error, CancelledError | ConnectingCancelledError)
 
 
 class TwistedRunner:
@@ -259,6 +325,13 @@ class TwistedRunner:
     def open_scope(self) -> CancelScope:
         """Return the means to cancel the caller, or raise `RuntimeError` if it is not `cancelable`."""
         return _DeferredScope()
+
+    def is_cancellation(self, error: BaseException) -> bool:
+        """Return whether an exception tells the caller to stop. That of an awaited Deferred does not."""
+        if not _is_canceled_error(error):
+            return not isinstance(error, Exception)
+        task = _find_running_task()
+        return task is None or bool(task.cancel_count or task.canceled_scopes)
 
     def _check_process(self) -> None:
         if os.getpid() != self._pid:

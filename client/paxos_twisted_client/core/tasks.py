@@ -78,7 +78,12 @@ class CancelScope:
     """The reason that the block can no longer be canceled, if any."""
 
     def cancel(self) -> bool:
-        """Cancel whatever the block is awaiting, and return whether that was possible. This may be repeated."""
+        """Cancel whatever the block is awaiting, and return whether that was possible."""
+        return False
+
+    def force(self, awaits: int) -> bool:
+        """Like `cancel`, for a block that has had its time to clean up. At least so many `await`s in a row fail."""
+        del awaits
         return False
 
     def exit(self, error: BaseException | None) -> bool:
