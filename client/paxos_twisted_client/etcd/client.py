@@ -13,6 +13,7 @@ from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted_client.client import BaseClient
 from paxos_twisted_client.core.executor import WatchCall
 from paxos_twisted_client.core.incarnation import describe_recovery
+from paxos_twisted_client.etcd.cancellation import KeepCancellation
 from paxos_twisted_client.etcd.coordination import Acquisition, Lease, Lock, Mutex, Once, check_lock_options, check_ttl
 from paxos_twisted_client.etcd.election import Election
 from paxos_twisted_client.etcd.keeper import LeaseKeeper
@@ -66,6 +67,9 @@ class EtcdClient[Runner: AnyRunner](BaseClient[Runner]):
     Any write can raise `OutcomeUnknownError`. It raises `LockLostError` if its `guard` is no longer held, and
     `LeaseLostError` if its `lease` has ended. In both cases, this call had no effect. An earlier call with the same
     idempotency key may still have been applied.
+
+    While the caller is handling a cancellation, as in a `finally` clause, a call raises that cancellation again in
+    place of those two errors and of `ClientClosedError`. In a block that has lost its lease, it does so for all errors.
     """
 
     @runner_method
@@ -161,8 +165,9 @@ class EtcdClient[Runner: AnyRunner](BaseClient[Runner]):
         """
         is_absent = Compare(key, "version", "==", 0)
         put = convert_step(Put(key, value, lease))
-        if not (await self._transact([is_absent], [put], (), guard, idempotency_key)).succeeded:
-            raise make_rejection("exists", f"{key} already exists")
+        with KeepCancellation(self.runner):
+            if not (await self._transact([is_absent], [put], (), guard, idempotency_key)).succeeded:
+                raise make_rejection("exists", f"{key} already exists")
 
     @runner_method
     async def compare_and_set(
@@ -188,8 +193,9 @@ class EtcdClient[Runner: AnyRunner](BaseClient[Runner]):
         """
         is_equal = Compare(key, "value", "==", expected)
         put = ops.Put(encode_key(key), to_bytes(value), ignore_lease=True)
-        if not (await self._transact([is_equal], [put], (), guard, idempotency_key)).succeeded:
-            raise make_rejection("different", f"{key} has a different value or does not exist")
+        with KeepCancellation(self.runner):
+            if not (await self._transact([is_equal], [put], (), guard, idempotency_key)).succeeded:
+                raise make_rejection("different", f"{key} has a different value or does not exist")
 
     @runner_method
     async def delete(self, key: str, *, guard: Lock | None = None, idempotency_key: str | None = None) -> bool:
@@ -448,6 +454,10 @@ class EtcdClient[Runner: AnyRunner](BaseClient[Runner]):
     def _request_timeout_s(self) -> float:
         return self._timeout_s or self._default_timeout_s
 
+    async def _execute(self, op: Any, idempotency_key: str | None = None) -> Any:
+        with KeepCancellation(self.runner):
+            return await super()._execute(op, idempotency_key)
+
     async def _transact(
         self,
         compare: Iterable[Compare],
@@ -465,9 +475,10 @@ class EtcdClient[Runner: AnyRunner](BaseClient[Runner]):
         guard.check()
         is_held = convert_compare(Compare(guard.key, "create_revision", "==", guard.token))
         txn = ops.Txn((is_held,), (ops.Nested(0),), nested=(ops.NestedTxn(*parts),))
-        result = await self._execute(txn, idempotency_key)
-        if not result.succeeded:
-            raise LockLostError(f"the lock is no longer held: its key {guard.key} was deleted")
+        with KeepCancellation(self.runner):
+            result = await self._execute(txn, idempotency_key)
+            if not result.succeeded:
+                raise LockLostError(f"the lock is no longer held: its key {guard.key} was deleted")
         return ops.TxnResult(result.revision, result.nested[0].succeeded, result.nested[0].responses)
 
     async def _delete(self, keys: KeyRange, guard: Lock | None, idempotency_key: str | None) -> int:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 from paxos_twisted.apps.etcd.limits import LEASE_TTL_MAX_S, LEASE_TTL_MIN_S
 from paxos_twisted.apps.etcd.locks import describe_contender
 from paxos_twisted_client.adapters.blocking import BlockingRunner
+from paxos_twisted_client.etcd.cancellation import KeepCancellation, register_block, restore_cancellation
 from paxos_twisted_client.etcd.hold import Hold
 from paxos_twisted_client.etcd.keeper import EXPIRY_AGE, LeaseKeeper
 from paxos_twisted_client.etcd.periods import PeriodKeeper, PeriodTakenError, read_wall_clock_ms
@@ -36,6 +37,7 @@ class Lease:
 
     def __init__(self, hold: Hold[Any]) -> None:
         self._hold = hold
+        self._entry = KeepCancellation(hold.runner)  # A whole block can be part of the cleanup after a cancellation.
 
     @property
     def id(self) -> int:
@@ -64,7 +66,8 @@ class Lease:
             LeaseLostError: It is false. For a lock, this is a `LockLostError`.
             RuntimeError: The asyncio task that entered the block has ended before it.
         """
-        self._raise_if_ended(self._hold.find_ending())
+        with KeepCancellation(self._hold.runner):
+            self._raise_if_ended(self._hold.find_ending())
 
     def _raise_if_ended(self, cause: Exception | None) -> None:
         if self._hold.scope.misuse:
@@ -174,7 +177,9 @@ class Acquisition[Runner: AnyRunner, LeaseT: Lease | None]:
         try:
             was_canceled_by_loss = hold.scope.exit(error)
             if was_canceled_by_loss or (error is None and not was_released):
-                lease._raise_if_ended(hold.find_failure())
+                with lease._entry:
+                    lease._raise_if_ended(hold.find_failure())
+            restore_cancellation(self.runner, error)
         finally:
             await hold.release()
 
@@ -183,7 +188,9 @@ class Acquisition[Runner: AnyRunner, LeaseT: Lease | None]:
 
     async def _enter(self, lease: Lease) -> LeaseT:
         lease._hold.keeper.is_block = True
-        await self._acquire(lease)
+        with lease._entry:
+            await self._acquire(lease)
+        register_block(lease._hold)
         return cast(LeaseT, lease)
 
     async def _acquire(self, lease: Lease) -> None:
@@ -270,11 +277,10 @@ class Mutex[Runner: AnyRunner](Acquisition[Runner, Lock], Lock):
         check_timeout(timeout)
         timeout_s = self._options.timeout_s if timeout is None else timeout
         keeper = self._options._replace(timeout_s=timeout_s if blocking else 0).create_keeper()
-        try:
+        with KeepCancellation(self.runner), suppress(LockTimeoutError):
             await self._acquire(self._create_lease(keeper))
-        except LockTimeoutError:
-            return False
-        return True
+            return True
+        return False
 
     @runner_method
     async def release(self) -> bool:

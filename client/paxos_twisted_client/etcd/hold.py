@@ -8,6 +8,7 @@ import time
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import count
 from typing import Any, Final
 
 from paxos_twisted_client.core.tasks import BackgroundExecutor, CancelScope
@@ -17,6 +18,9 @@ from paxos_twisted_client.runners import AnyRunner
 
 STALL_GRACE_S: Final = 1.0
 """Time after a job's own deadline at which its caller stops waiting for a background thread that is stuck."""
+
+FORCED_AWAITS: Final = 32
+"""Number of `await`s in a row that are canceled in a block whose time is up."""
 
 _log = logging.getLogger(__name__)
 
@@ -31,6 +35,7 @@ class Hold[Runner: AnyRunner]:
         """The block to cancel after a loss."""
         self.lost = LossEvent(self)
         self._pid = os.getpid()
+        self._reports = count()
         self._finalizer: weakref.finalize[Any, Any] | None = None
         keeper.on_lost = self._on_lost
 
@@ -103,7 +108,13 @@ class Hold[Runner: AnyRunner]:
 
     def _on_lost(self) -> bool:
         self.lost.set()
-        return self.scope.cancel()
+        repeats = next(self._reports)
+        if not repeats:
+            return self.scope.cancel()
+        # Cleanup that raises an error turns each cancellation into a failed job, which a loop logs. Only a cancellation
+        # between two jobs stops that, and one at a random time misses a short pause. A loop without a pause starts a
+        # job for each cancellation, so the series become rarer.
+        return self.scope.force(FORCED_AWAITS if repeats.bit_count() == 1 else 1)
 
 
 class LossEvent(threading.Event):

@@ -9,6 +9,8 @@ The *age* of a lease is the fraction of its TTL that has passed since the last c
     0.8    The lease counts as lost. An asynchronous block is canceled once, so that it can clean up.
     1.0    The lease can expire. A block that is still running is canceled again and again.
 
+If the cluster reports that the lease or its key is gone, the age jumps to 0.8, because a successor may have started.
+
 Loss is a state, which any thread can derive from the clock with `find_failure`. The tasks in this module only make the
 news travel faster, so a holder learns of a loss even if they are stuck.
 
@@ -278,7 +280,9 @@ class LeaseKeeper:
         if self.is_acquired and not self.is_released:
             _log.warning("%s was lost: %s", self.describe(), self.error)
             was_removed = isinstance(error, LeaseLostError) and self.get_time_to_age(LOSS_AGE) > 0
-            if self.is_block and not was_removed:  # After a removal, there is no expiry to stay ahead of.
+            if was_removed:
+                self._renewed_ns = self._executor.pool.lease_clock_ns() - int(LOSS_AGE * self.ttl * NS_PER_S)
+            elif self.is_block:  # After a removal, there is no expiry to stay ahead of.
                 self._executor.lost_leases.add(self.lease_id)
             # The block may be on the stack, for example if it closes the client, so it cannot be canceled from here.
             self._loss_timer = self._executor.pool.call_later(0, self._report_loss)

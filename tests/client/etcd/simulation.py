@@ -26,7 +26,7 @@ from paxos_twisted_client import (
     OutcomeUnknownError,
     UnavailableError,
 )
-from paxos_twisted_client.adapters.twisted import TwistedRunner, cancelable, make_reactor_io
+from paxos_twisted_client.adapters.twisted import TwistedRunner, _ForcedCancellation, cancelable, make_reactor_io
 from paxos_twisted_client.core.codec import Codec
 from paxos_twisted_client.core.pool import ClusterView, Pool
 from paxos_twisted_client.etcd import Event, Lock
@@ -233,7 +233,7 @@ class Contention(Simulation):
         for _ in range(3):
             try:
                 await self.sleep(lock.expires_in + 0.15)
-            except CancelledError:
+            except CancelledError, _ForcedCancellation:
                 assert lock.expires_in == 0, "the block had no time to clean up"
             else:
                 raise AssertionError("the block was not canceled again")

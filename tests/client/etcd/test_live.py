@@ -297,6 +297,78 @@ def test_asyncio_block_that_swallows_cancellations_is_canceled_again(cluster: Lo
     asyncio.run(main())
 
 
+@core
+@pytest.mark.parametrize("cleanup", ["guarded", "closed", "failing"])
+def test_asyncio_loop_stops_whatever_its_cleanup_raises(cluster: LocalCluster, store: Store, cleanup: str) -> None:
+    jobs = 0
+
+    async def run_job(client: Any, lock: Any) -> None:
+        try:
+            await asyncio.sleep(60)
+        finally:
+            if cleanup == "failing":
+                raise OSError("the cleanup has failed")
+            await client.put("status", "idle", guard=lock if cleanup == "guarded" else None)
+
+    async def main() -> None:
+        nonlocal jobs
+        async with connect(cluster.config_path, "etcd", timeout=60) as client:
+            with pytest.raises(LockLostError):
+                async with client.lock(cleanup, ttl=10) as lock:
+                    if cleanup == "closed":
+                        client.runner.close()
+                    else:
+                        store.delete(lock.key)
+                    while jobs < 5:
+                        jobs += 1
+                        with suppress(Exception):
+                            await run_job(client, lock)
+                        await asyncio.sleep(0)
+            assert not asyncio.current_task().cancelling()
+            await asyncio.sleep(0)  # No cancellation follows the block.
+
+    asyncio.run(main())
+    assert jobs == (2 if cleanup == "failing" else 1)
+
+
+@core
+def test_asyncio_shutdown_is_not_replaced_by_an_error(cluster: LocalCluster, store: Store) -> None:
+    async def work(client: Any, key: str, is_guarded: bool) -> None:
+        async with client.lock("shutdown", ttl=60) as lock:
+            try:
+                asyncio.current_task().cancel()
+                await asyncio.sleep(60)
+            finally:
+                store.delete(key or lock.key)
+                await client.create("present", "", guard=lock if is_guarded else None)
+
+    async def main() -> None:
+        async with connect(cluster.config_path, "etcd", timeout=60) as client:
+            for options in ("", True), ("unrelated", False):
+                with pytest.raises(asyncio.CancelledError):
+                    await asyncio.create_task(work(client, *options))
+            (child := asyncio.create_task(asyncio.sleep(60))).cancel()
+            try:
+                await child
+            except asyncio.CancelledError:  # This task itself is not canceled.
+                with pytest.raises(LockLostError):
+                    client.lock("never-acquired").check()
+
+    store.put("present", "")
+    asyncio.run(main())
+
+
+@core
+@pytest.mark.parametrize("interruption", [KeyboardInterrupt, SystemExit])
+def test_guarded_cleanup_does_not_replace_an_interruption(store: Store, interruption: type[BaseException]) -> None:
+    with pytest.raises(interruption), store.lock("interruption", ttl=60) as lock, suppress(Exception):
+        store.delete(lock.key)
+        try:
+            raise interruption
+        finally:
+            store.put("status", "idle", guard=lock)
+
+
 def test_exit_neither_hangs_nor_leaves_a_waiter(cluster: LocalCluster, store: Store) -> None:
     program = """
 import threading, time

@@ -3,7 +3,7 @@
 import inspect
 import textwrap
 from collections.abc import Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from typing import Any
 from unittest.mock import patch
 
@@ -23,11 +23,13 @@ from paxos_twisted_client import (
     LockCanceledError,
     LockLostError,
     LockTimeoutError,
+    PaxosError,
     RejectedError,
     UnavailableError,
 )
 from paxos_twisted_client.core.executor import WatchCall
 from paxos_twisted_client.etcd import Compare, Delete, Get, Lock, Put, periods
+from paxos_twisted_client.etcd.cancellation import KeepCancellation
 from paxos_twisted_client.etcd.hold import Hold
 from paxos_twisted_client.etcd.keeper import LeaseKeeper
 from paxos_twisted_client.etcd.queue import LockKeeper
@@ -356,6 +358,107 @@ async def test_outer_cancellation_is_not_absorbed(sim: Simulation, store: Store)
 
 
 @simulated
+async def test_errors_of_a_lost_block_do_not_replace_its_cancellation(sim: Simulation, store: Store) -> None:
+    async def check() -> None:
+        lock.check()
+
+    await store.put("a", "")
+    with pytest.raises(LockLostError, match="its key was deleted"):
+        async with store.lock("l") as lock:
+            await store.delete(lock.key)
+            try:
+                await sim.sleep(60)
+            finally:
+                for clean_up in (
+                    check,
+                    lambda: store.put("a", "", guard=lock),
+                    lambda: store.create("a", ""),
+                    lambda: store.compare_and_set("a", "other", ""),
+                    lambda: store.put("", ""),
+                ):
+                    with pytest.raises((CancelledError, PaxosError)) as raised:
+                        await clean_up()
+                    assert raised.type is CancelledError
+    with pytest.raises(LockLostError):
+        await check()
+
+
+@simulated
+async def test_loop_that_logs_errors_stops_after_a_loss(sim: Simulation, store: Store) -> None:
+    async def run_failing_job() -> None:
+        try:
+            await sim.sleep(0.5)
+        finally:
+            raise OSError("the cleanup has failed")
+
+    async def pause() -> None:
+        await sim.sleep(0)
+
+    async def go_on() -> None:
+        pass
+
+    for job, between_jobs in (run_failing_job, pause), (lambda: sim.sleep(0.5), go_on):
+        with pytest.raises(LockLostError):
+            async with store.lock("l", ttl=5) as lock:
+                await store.delete(lock.key)
+                deadline_ms = sim.cluster.scheduler.now_ms + 1300
+                while True:
+                    assert sim.cluster.scheduler.now_ms < deadline_ms
+                    with suppress(Exception):
+                        await job()
+                    await between_jobs()
+
+
+@simulated
+async def test_loss_of_an_inner_lock_passes_through_the_outer_block(sim: Simulation, store: Store) -> None:
+    with pytest.raises(LockLostError, match="'inner'"):
+        async with store.lock("outer"), store.lock("inner", ttl=2) as inner:
+            await store.delete(inner.key)
+            with suppress(CancelledError):
+                await sim.sleep(60)
+            await sim.sleep(60)
+
+
+@simulated
+async def test_callers_cancellation_survives_a_loss_and_failed_cleanup(sim: Simulation, store: Store) -> None:
+    async def lose(lock: Lock, seconds: float) -> None:
+        await store.delete(lock.key)
+        with suppress(CancelledError):
+            await sim.sleep(1)
+        await sim.sleep(seconds)
+
+    async def lose_another(_: Lock) -> None:
+        async with store.lock("other") as lock:
+            await store.delete(lock.key)
+            await sim.sleep(1)
+
+    async def handle_answer(_: Lock) -> None:
+        with pytest.raises(KeyExistsError):
+            await store.create("a", "")
+
+    async def work(clean_up: Any) -> None:
+        async with store.lock("l", ttl=2) as lock:
+            try:
+                await sim.sleep(60)
+            finally:
+                await clean_up(lock)
+
+    await store.put("a", "")
+    for clean_up in (
+        lambda lock: lose(lock, 0),
+        lambda lock: lose(lock, 60),
+        lambda _: store.create("a", ""),
+        lose_another,
+        handle_answer,
+    ):
+        task = sim.start(work(clean_up))
+        await sim.sleep(0.2)
+        task.cancel()
+        with pytest.raises(CancelledError):
+            await task
+
+
+@simulated
 async def test_put_keeps_the_lease_of_a_lock_key(sim: Simulation, store: Store) -> None:
     async with store.election("e").campaign("ann") as leader:
         await store.put(leader.key, "ann:80")
@@ -590,6 +693,12 @@ MUTANTS = {
         test_late_reply_does_not_extend_the_lease,
     ),
     "block-not-canceled": (Hold._on_lost, "self.scope.cancel()", "False", test_random_faults),
+    "errors-replace-cancellations": (
+        KeepCancellation.__exit__,
+        "raise self._cancellation",
+        "pass",
+        test_errors_of_a_lost_block_do_not_replace_its_cancellation,
+    ),
     "canceled-once": (LeaseKeeper._report_expiry, "self._report_loss()", "pass", test_random_faults),
     "no-time-to-clean-up": (LeaseKeeper._report_expiry, "remaining_s > 0", "False", test_random_faults),
     "interrupted-release-renews": (LeaseKeeper._keep_alive, "not self.is_released", "True", test_random_faults),
