@@ -3,13 +3,12 @@
 import math
 import os
 import socket
-import sys
 import threading
 import weakref
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from functools import partial
+from functools import lru_cache, partial
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
@@ -109,12 +108,23 @@ class Run(Lock):
         return datetime.fromtimestamp(cast(PeriodKeeper, self._hold.keeper).period_start_ms / 1000, UTC)
 
 
+class _ExitMethod(NamedTuple):
+    """What `__enter__` needs to know about a bound `__exit__`, without keeping it alive."""
+
+    thread: int
+    get: Callable[[], object]
+    was_called: Callable[[], bool]
+
+
 class _TrackedExit:
-    """A descriptor for `__exit__`, which lets `__enter__` find the bound method that its `with` statement holds.
+    """A descriptor for `__exit__`, which makes sure that a call of it releases the lease.
 
     An exception from a signal handler, such as `KeyboardInterrupt`, can come before the first line of `__exit__`, where
-    no `try` can catch it. The lease would then be renewed forever. However, the statement looks up `__exit__` before it
-    calls `__enter__`, and drops it when it ends in any way. A finalizer on that object can release the lease.
+    no `try` can catch it. The lease would then be renewed forever. However, a `with` statement looks up `__exit__`
+    before it calls `__enter__`, and drops it when it ends in any way. A finalizer on that object can release the lease.
+
+    An `ExitStack` that is never closed also drops the method, while the program may still use the lease. The finalizer
+    must therefore know whether the method was called. An empty `lru_cache` counts calls in C, where no handler runs.
     """
 
     def __init__(self, method: Callable[..., None]) -> None:
@@ -123,8 +133,11 @@ class _TrackedExit:
     def __get__(self, acquisition: Acquisition[Any, Any] | None, owner: object = None) -> Callable[..., None]:
         if acquisition is None:
             return self._method
-        bound = partial(self._method, acquisition)  # A traceback can keep a frame alive, but this has none.
-        acquisition._latest_exit = threading.get_ident(), weakref.ref(bound)
+        counted = lru_cache(maxsize=0)(self._method)
+        bound = partial(counted, acquisition)  # A traceback can keep a frame alive, but this has none.
+        acquisition._latest_exit = _ExitMethod(
+            threading.get_ident(), weakref.ref(bound), lambda: counted.cache_info().misses > 0
+        )
         return bound
 
 
@@ -141,20 +154,22 @@ class Acquisition[Runner: AnyRunner, LeaseT: Lease | None]:
         self._create_keeper = create_keeper
         self._lease: Lease | None = None  # That of the latest attempt.
         self._attempts: list[Hold[Any]] = []  # That attempt, and any that are about to replace it.
-        self._latest_exit: tuple[int, Callable[[], object]] = 0, lambda: None  # See `_TrackedExit`.
+        self._latest_exit: _ExitMethod | None = None
 
     def __enter__(self: Acquisition[BlockingRunner, LeaseT]) -> LeaseT:
         if not isinstance(self.runner, BlockingRunner):
             raise TypeError("this client is asynchronous; use `async with`")
         lease = self._create_lease(self._create_keeper())
-        thread, get_exit = self._latest_exit
-        # Only a `with` statement marks the end of its block by dropping the bound method. On Python 3.15, an
-        # `ExitStack` has one too, but its lease must last while the program refers to the stack or to the lease.
-        is_on_stack = sys._getframe(1).f_code is ExitStack.enter_context.__code__
-        bound_exit = get_exit() if thread == threading.get_ident() and not is_on_stack else None
-        lease._hold.release_with(lease if bound_exit is None else bound_exit)
-        del bound_exit  # The traceback of an exception would keep it alive.
-        return self.runner.run(self._enter(lease))
+        hold = lease._hold
+        hold.release_with(lease)
+        method = self._latest_exit
+        if method is not None and method.thread == threading.get_ident():
+            hold.release_with(method.get(), method.was_called)
+        try:
+            return self.runner.run(self._enter(lease))
+        except BaseException:  # An interruption can come after `_enter` has succeeded.
+            hold.abandon()
+            raise
 
     def __exit__(
         self: Acquisition[BlockingRunner, LeaseT], kind: object, error: BaseException | None, _: object

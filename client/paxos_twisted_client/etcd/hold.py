@@ -36,7 +36,7 @@ class Hold[Runner: AnyRunner]:
         self.lost = LossEvent(self)
         self._pid = os.getpid()
         self._reports = count()
-        self._finalizer: weakref.finalize[Any, Any] | None = None
+        self._finalizers: list[weakref.finalize[Any, Any]] = []
         keeper.on_lost = self._on_lost
 
     @property
@@ -84,15 +84,18 @@ class Hold[Runner: AnyRunner]:
         if os.getpid() == self._pid:
             with suppress(ClientClosedError):  # The lease expires.
                 await self.runner.run_in_background(self.keeper.release, RELEASE_WAIT_S + STALL_GRACE_S)
-        if self._finalizer is not None:  # Python discards a `KeyboardInterrupt` that occurs while a finalizer runs.
-            self._finalizer.detach()
+        for finalizer in self._finalizers:  # Python discards a `KeyboardInterrupt` that occurs while a finalizer runs.
+            finalizer.detach()
 
-    def release_with(self, owner: object) -> None:
-        """Release the lease when `owner` is freed, unless that has been done by then."""
-        self._finalizer = weakref.finalize(owner, self._abandon)
-        self._finalizer.atexit = False  # Other threads may still be relying on the lease.
+    def release_with(self, owner: object | None, condition: Callable[[], bool] = lambda: True) -> None:
+        """Release the lease when `owner`, if any, is freed, provided that `condition` is true by then."""
+        if owner is not None:
+            finalizer = weakref.finalize(owner, lambda: self.abandon() if condition() else None)
+            finalizer.atexit = False  # Other threads may still be relying on the lease.
+            self._finalizers.append(finalizer)
 
-    def _abandon(self) -> None:
+    def abandon(self) -> None:
+        """Release the lease in the background, unless that has been done."""
         keeper = self.keeper
         is_unexpected = keeper.is_acquired and not keeper.is_released
 

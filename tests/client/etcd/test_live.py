@@ -210,11 +210,20 @@ with connect(application="etcd") as store, store.lock("greenlet", ttl=4):
         wait_for_queue(cluster, store, "greenlet", 0)
 
 
+class OwnStack:
+    """A framework's substitute for `ExitStack`."""
+
+    def enter_context(self, manager: Any) -> Any:
+        self.exit = manager.__exit__
+        return manager.__enter__()
+
+
 @core
+@pytest.mark.parametrize("stack_type", [ExitStack, OwnStack])
 def test_lock_on_an_exit_stack_lasts_while_the_program_refers_to_it(
-    cluster: LocalCluster, store: Store, caplog: pytest.LogCaptureFixture
+    cluster: LocalCluster, store: Store, caplog: pytest.LogCaptureFixture, stack_type: Any
 ) -> None:
-    lock = ExitStack().enter_context(store.lock("collected", ttl=600))
+    lock = stack_type().enter_context(store.lock("collected", ttl=600))
     gc.collect()
     store.put("still-held", "", guard=lock)
     lost = lock.lost
