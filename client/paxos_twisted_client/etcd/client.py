@@ -423,7 +423,7 @@ class EtcdClient[Runner: AnyRunner](BaseClient[Runner]):
         """Run a block under a lock, at most once per period on all hosts together. This raises the errors of `lock`.
 
         The period is recorded in the key `NAME.last-run` before the block starts. It is not repeated if the block
-        fails or its host dies.
+        fails or its host dies. An attempt that ends before its block starts leaves the period to the other hosts.
 
         Args:
             name: The lock's name.

@@ -352,9 +352,36 @@ class Once[Runner: AnyRunner](Acquisition[Runner, Run | None]):
 
     async def _enter(self, lease: Lease) -> Run | None:
         try:
-            return await super()._enter(lease)
+            run = await super()._enter(lease)
         except PeriodTakenError:
             return None
+        self._on_entered()
+        return run
+
+    @property
+    def _keeper(self) -> PeriodKeeper:
+        assert self._lease is not None
+        return cast(PeriodKeeper, self._lease._hold.keeper)
+
+    def _on_entered(self) -> None:
+        self._keeper.may_have_started = True
+        self.runner.post(self._keeper.confirm)
+
+
+class Launch[Runner: AnyRunner](Once[Runner]):
+    """A `Once` whose block is not the job, but starts it with `start_job`. Until then, the period is not used up."""
+
+    def start_job(self, start: Callable[[], OSError | None]) -> OSError | None:
+        """Call a function that returns the reason that the job has not started, if any, and return the same."""
+        self._keeper.may_have_started = True  # If the function raises an exception, nobody knows.
+        if error := start():
+            self._keeper.may_have_started = False
+        else:
+            self.runner.post(self._keeper.confirm)
+        return error
+
+    def _on_entered(self) -> None:
+        pass
 
 
 def check_ttl(ttl: int) -> None:

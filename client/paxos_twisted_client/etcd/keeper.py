@@ -27,6 +27,7 @@ The program's thread sets `is_released` and `is_canceled`, and then posts the ma
 
 import logging
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any, Final
 
 from paxos_twisted.apps.etcd import operations as ops
@@ -199,6 +200,9 @@ class LeaseKeeper:
     async def _monitor(self) -> None:
         """Raise `LeaseLostError` if the outcome of `_wait_for_turn` is undone."""
 
+    async def _settle(self) -> None:
+        """Do whatever must precede the release."""
+
     async def _ensure_fresh(self) -> None:
         for _ in range(ENTRY_RENEWALS_MAX):
             if self.get_time_to_age(ENTRY_AGE_MAX) > 0:
@@ -319,6 +323,9 @@ class LeaseKeeper:
         op = ops.LeaseRevoke(self.lease_id)
 
         async def revoke() -> None:
+            if self.has_started_release:
+                with suppress(PaxosError):  # The lease must end in any case.
+                    await self._settle()
             await execute_until_done(perform, op)
             finish()
 

@@ -2,6 +2,7 @@
 
 import inspect
 import textwrap
+from collections import Counter
 from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from typing import Any
@@ -30,6 +31,7 @@ from paxos_twisted_client import (
 from paxos_twisted_client.core.executor import WatchCall
 from paxos_twisted_client.etcd import Compare, Delete, Get, Lock, Put, periods
 from paxos_twisted_client.etcd.cancellation import KeepCancellation
+from paxos_twisted_client.etcd.coordination import Launch, check_lock_options
 from paxos_twisted_client.etcd.hold import Hold
 from paxos_twisted_client.etcd.keeper import LeaseKeeper
 from paxos_twisted_client.etcd.queue import LockKeeper
@@ -641,6 +643,48 @@ async def test_job_runs_once_per_period(sim: Simulation, store: Store) -> None:
             await run_job()
 
 
+@patch.object(periods, "read_wall_clock_ms", lambda: 60_000)
+@simulated
+async def test_waiting_host_runs_the_job_that_another_could_not_start(sim: Simulation, store: Store) -> None:
+    async def run_job(name: str) -> bool:
+        async with store.once(name, every=60) as run:
+            return run is not None
+
+    async def launch(name: str, error: OSError | None) -> Deferred[bool]:
+        async with (attempt := Launch(store.runner, check_lock_options(name, None, 10, None, 10), 60)):
+            other = sim.start(run_job(name))
+            await sim.sleep(0.3)
+            assert attempt.start_job(lambda: error) is error
+            await sim.sleep(0.3)
+            assert other.called == (error is None)
+        return other
+
+    assert not await (await launch("started", None))
+    assert await (await launch("failed", FileNotFoundError()))
+    await store.put("earlier.last-run", record := b'{"period_start_ms":0,"holder":"ann","id":"1"}')
+    async with Launch(store.runner, check_lock_options("earlier", None, 10, None, 10), 60):
+        assert await store.get("earlier.last-run") != record
+    assert await store.get("earlier.last-run") == record
+    await store.put("died.last-run", '{"period_start_ms":60000,"holder":"ann","id":"1","is_provisional":true}')
+    assert not await run_job("died")
+
+
+@patch.object(periods, "read_wall_clock_ms", lambda: 60_000)
+@simulated
+async def test_cancellation_at_any_time_leaves_exactly_one_run(sim: Simulation, store: Store) -> None:
+    async def run_job(name: str) -> None:
+        async with store.once(name, every=60) as run:
+            runs[name] += run is not None
+
+    runs: Counter[str] = Counter()
+    for delay_ms in range(0, 60, 3):
+        sim.cluster.scheduler.after(delay_ms, (attempt := sim.start(run_job(str(delay_ms)))).cancel)
+        with suppress(CancelledError):
+            await attempt
+        await run_job(str(delay_ms))
+    assert set(runs.values()) == {1}
+
+
 @simulated
 async def test_watcher_sees_whole_transactions(sim: Simulation, store: Store) -> None:
     states = store.follow("k/")
@@ -714,6 +758,18 @@ MUTANTS = {
         "(put,)",
         "()",
         test_job_runs_once_per_period,
+    ),
+    "period-is-not-withdrawn": (
+        periods.PeriodKeeper._settle,
+        "self.may_have_started",
+        "True",
+        test_cancellation_at_any_time_leaves_exactly_one_run,
+    ),
+    "waiter-leaves-before-the-start": (
+        periods.PeriodKeeper._read_record,
+        "has_lock or not record.is_provisional",
+        "True",
+        test_waiting_host_runs_the_job_that_another_could_not_start,
     ),
     "transaction-is-split": (
         EtcdClient._iter_transactions,
