@@ -19,7 +19,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
-lazy import subprocess
 
 lazy import psutil
 
@@ -293,12 +292,3 @@ def find_command(pid: int) -> tuple[Path, list[str]] | None:
         return None
     process = Path(f"/proc/{pid}")
     return process / "cwd", os.fsdecode((process / "cmdline").read_bytes()).split("\0")
-
-
-def list_process_ids() -> list[int]:
-    """Return the IDs of all processes on this host."""
-    if os.path.exists("/proc/self/stat"):
-        names = os.listdir("/proc/")
-    else:
-        names = subprocess.run(["/bin/ps", "-Ao", "pid="], capture_output=True, text=True, check=False).stdout.split()
-    return [int(name) for name in names if name.isdecimal()]

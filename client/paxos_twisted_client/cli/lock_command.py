@@ -1,7 +1,10 @@
 """`paxosclient etcd lock`, which runs a command under a lock, as `flock` and `consul lock` do."""
 
+import os
+import re
 import shutil
 import sys
+from contextlib import suppress
 from typing import Any, Final
 
 import click
@@ -13,6 +16,11 @@ lazy from paxos_twisted_client.cli import locked_job
 
 EXIT_NOT_FOUND: Final = 127
 
+_ENV_SHEBANG: Final = re.compile(rb"#![ \t]*\S*/env[ \t]+(?:-S[ \t]*)?(\w[\w.+-]*)(?:\s|$)")
+"""The first line of a script that leaves the search for its interpreter to env(1), on an unchanged PATH."""
+
+_SHEBANG_BYTES_MAX: Final = 256
+
 _EXIT_CODES_HELP: Final = """\b
 The exit code is that of COMMAND, or one of these:
   0    with --once-per, this period has had its run
@@ -21,7 +29,7 @@ The exit code is that of COMMAND, or one of these:
   124  the lock was lost, and COMMAND was terminated
   125  the request was rejected
   126  COMMAND cannot be executed
-  127  COMMAND was not found
+  127  COMMAND or its interpreter was not found
 """
 
 
@@ -68,16 +76,31 @@ def lock_command(
 
     The options of `lock` precede COMMAND. Every word after COMMAND is passed to it.
 
-    COMMAND gets the fencing token in PAXOS_LOCK_TOKEN. If the lock is lost, COMMAND and its children get SIGTERM, and
-    then SIGKILL before the lease can expire. Children that remain when COMMAND exits are killed too.
+    COMMAND gets the fencing token in PAXOS_LOCK_TOKEN. If the lock is lost, COMMAND and its descendants get SIGTERM,
+    and then SIGKILL before the lease can expire. Descendants that remain when COMMAND exits are killed too.
     """
     settings.update(params)
     if no_wait and wait is not None:
         raise click.UsageError("--wait and --no-wait are mutually exclusive")
     if not name:
         raise click.UsageError("NAME must not be empty")
-    if shutil.which(command[0]) is None:  # A host that lacks the command must not use up the period.
-        click.echo(f"{command[0]}: no such executable", err=True)
+    if missing := find_missing_executable(command[0]):
+        click.echo(f"{missing}: no such executable", err=True)
         sys.exit(EXIT_NOT_FOUND)
     request = locked_job.LockRequest(name, identifier, ttl, 0 if no_wait else wait, once_per)
     locked_job.run_under_lock(settings, request, command)
+
+
+def find_missing_executable(program: str) -> str | None:
+    """Return the name of the program, or of the interpreter that `env` would start for it, if that is not installed.
+
+    Once `env` runs, its failure cannot be told from that of the job, and would use up the period.
+    """
+    path = shutil.which(program)
+    if path is None:
+        return program
+    with suppress(OSError), open(path, "rb") as file:  # A program need not be readable.
+        if match := _ENV_SHEBANG.match(file.read(_SHEBANG_BYTES_MAX)):
+            interpreter = os.fsdecode(match[1])
+            return None if shutil.which(interpreter) else interpreter
+    return None

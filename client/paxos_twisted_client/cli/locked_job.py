@@ -2,13 +2,16 @@
 
 import logging
 import os
+import select
+import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from multiprocessing import Pipe
 from types import FrameType
-from typing import Final, NamedTuple, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 
 import click
 
@@ -18,11 +21,13 @@ from paxos_twisted.common.clock import boot_time_ns
 from paxos_twisted_client.adapters.blocking import BlockingRunner
 from paxos_twisted_client.cli import watchdog
 from paxos_twisted_client.cli.cli_options import ClientSettings
+from paxos_twisted_client.cli.job_processes import JobProcesses
 from paxos_twisted_client.cli.pools import make_silent_pool_factory
 from paxos_twisted_client.core.codec import Codec
 from paxos_twisted_client.core.connection import NS_PER_S
 from paxos_twisted_client.core.incarnation import IncarnationTracker
 from paxos_twisted_client.etcd import EtcdClient, Lock, Run
+from paxos_twisted_client.etcd.coordination import Launch, check_lock_options
 from paxos_twisted_client.exceptions import LockLostError, LockTimeoutError, PaxosError, UnavailableError
 
 # The first two are from sysexits.h, and the others follow timeout(1). The usual codes would be mistaken for the job's.
@@ -39,8 +44,7 @@ KILL_MARGIN: Final = 0.05
 
 POLL_INTERVAL_S: Final = 0.05
 
-STOP_SIGNALS: Final = signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM
-"""The signals that end the wait for the lock, and that are passed on once the job runs."""
+_WATCHDOG_EXITED: Final = "the watchdog process has exited, so the command cannot be allowed to run"
 
 
 class LockRequest(NamedTuple):
@@ -71,21 +75,20 @@ def _run(settings: ClientSettings, request: LockRequest, command: Sequence[str])
     runner = BlockingRunner(make_silent_pool_factory(load_app_cli(APPLICATIONS["etcd"]), settings), timeout_s)
     store = EtcdClient(runner, Codec("etcd"), IncarnationTracker(), timeout_s)
     name, identifier, ttl, wait_s, period_s = request
-    acquisition = (
-        store.lock(name, identifier, ttl=ttl, timeout=wait_s)
-        if period_s is None
-        else store.once(name, identifier, every=period_s, ttl=ttl, timeout=wait_s)
-    )
-    _handle_stop_signals(_exit_on_signal)
+    launch = None
+    if period_s is not None:
+        launch = Launch(runner, check_lock_options(name, identifier, ttl, wait_s, timeout_s), period_s)
+    acquisition = launch or store.lock(name, identifier, ttl=ttl, timeout=wait_s)
+    watchdog.handle_stop_signals(_exit_on_signal)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If that is ignored, the kernel discards the job's exit status.
     try:
-        # The watchdog starts first. A fault between recording a period and starting its job wastes that period.
+        # The watchdog starts first. A crash between recording a period and starting its job wastes that period.
         with Watchdog() as guard, acquisition as lock:
             if lock is None:
                 if settings.is_verbose:
                     click.echo(f"{name!r} has already been started in this period", err=True)
                 return 0
-            return _supervise(guard, lock, ttl, command)
+            return _supervise(guard, lock, ttl, command, launch)
     except LockLostError:  # The client has logged the reason.
         return EXIT_LOST
     except PaxosError as error:
@@ -98,93 +101,114 @@ def _run(settings: ClientSettings, request: LockRequest, command: Sequence[str])
 
 
 class Watchdog:
-    """The handle of the watchdog process."""
+    """The handle of the watchdog process. Its methods raise `PaxosError` if that has exited."""
 
     def __enter__(self) -> Watchdog:
-        self._process = subprocess.Popen(
-            [sys.executable, "-P", "-m", watchdog.__name__],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            start_new_session=True,  # Signals for this process's group or terminal must not reach it.
-        )
-        assert self._process.stdin is not None
-        self._pipe = self._process.stdin.fileno()
-        os.set_blocking(self._pipe, False)  # A stopped watchdog must not stop this process too.
-        assert self._process.stdout is not None
-        self._process.stdout.read()  # It closes that once it is ready.
+        self._job = JobProcesses()
+        self._has_job_ended = False
+        self._connection, remote = Pipe()
+        with remote:
+            os.set_inheritable(remote.fileno(), True)
+            self._process = subprocess.Popen(
+                [sys.executable, "-P", "-m", watchdog.__name__, str(remote.fileno())],
+                close_fds=False,  # They are for the job.
+                start_new_session=True,  # Signals for this process's group or terminal must not reach it.
+            )
+        self._receive()
         return self
 
     def __exit__(self, *_: object) -> None:
         self._process.kill()
-        self._process.communicate()
+        self._process.wait()
+        self._connection.close()
 
     def check(self) -> None:
-        """Raise `PaxosError` if the watchdog has exited."""
+        """Check that the watchdog is ready to start the job."""
         if self._process.poll() is not None:
-            raise PaxosError("the watchdog process has exited, so the command cannot be allowed to run")
+            raise PaxosError(_WATCHDOG_EXITED)
 
-    def set_deadline(self, session_id: int, deadline_ns: int) -> None:
-        """Tell the watchdog when to kill a session."""
-        with suppress(BrokenPipeError, BlockingIOError):
-            os.write(self._pipe, watchdog.MESSAGE.pack(session_id, deadline_ns))
+    def start_job(self, command: Sequence[str], environment: dict[str, str], deadline_ns: int) -> OSError | None:
+        """Start the job, or return the reason that this is impossible."""
+        self._send((command, environment, deadline_ns))
+        reply = self._receive()
+        if isinstance(reply, OSError):
+            self._has_job_ended = True
+            return reply
+        self._job.pid = reply
+        return None
+
+    def update(self, deadline_ns: int, signals: list[int]) -> None:
+        """Set the time at which the job is killed, and send it the signals, which are removed from the list."""
+        if select.select([], [self._connection], [], 0)[1]:  # A stopped watchdog must not stop this process too.
+            self._send((deadline_ns, [signals.pop(0) for _ in range(len(signals))]))
+
+    def wait(self, timeout_s: float) -> int | None:
+        """Return the job's status, if all of its processes are gone in time."""
+        if not self._connection.poll(timeout_s):
+            return None
+        status: int = self._receive()
+        self._has_job_ended = True
+        return status
+
+    def kill_job(self) -> None:
+        """Kill what remains of the job, without relying on the watchdog."""
+        if not self._has_job_ended:
+            self._process.kill()
+            self._process.wait()  # Its children are now those of this process.
+            self._job.kill()
+
+    def _send(self, message: object) -> None:
+        with suppress(OSError):  # The watchdog may have reported a status before it exited.
+            self._connection.send(message)
+
+    def _receive(self) -> Any:
+        try:
+            return self._connection.recv()
+        except EOFError, OSError:
+            raise PaxosError(_WATCHDOG_EXITED) from None
 
 
-def _supervise(guard: Watchdog, lock: Lock, ttl: int, command: Sequence[str]) -> int:
+def _supervise(guard: Watchdog, lock: Lock, ttl: int, command: Sequence[str], launch: Launch[Any] | None) -> int:
     """Run the job until it exits or is killed, and return its exit code."""
 
     def get_deadline_ns() -> int:
         now_ns = boot_time_ns()  # This comes first, so that a pause in between makes the deadline earlier.
         return now_ns + int((lock.expires_in - KILL_MARGIN * ttl) * NS_PER_S)
 
+    def start() -> OSError | None:
+        return guard.start_job(command, os.environ | _make_variables(lock), get_deadline_ns())
+
     guard.check()
     lock.check()
     # Signals are passed on by the loop below. An exception from a handler could leave a job that nobody supervises.
     received: list[int] = []
-    _handle_stop_signals(lambda number, _: received.append(number))
-    try:
-        job = _start_job(guard, lock, command, get_deadline_ns())
-    except OSError as error:
-        click.echo(f"{command[0]}: {error.strerror}", err=True)
-        return EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_NOT_EXECUTABLE
+    watchdog.handle_stop_signals(lambda number, _: received.append(number))
     signal.signal(signal.SIGTSTP, signal.SIG_IGN)  # Ctrl-Z would stop the renewals, but not the job.
     is_terminating = False
     try:
+        if error := start() if launch is None else launch.start_job(start):
+            is_missing = isinstance(error, FileNotFoundError)
+            # The kernel reports a missing interpreter as if the script itself were missing.
+            reason = "its interpreter was not found" if is_missing and shutil.which(command[0]) else error.strerror
+            click.echo(f"{command[0]}: {reason}", err=True)
+            return EXIT_NOT_FOUND if is_missing else EXIT_NOT_EXECUTABLE
         while (deadline_ns := get_deadline_ns()) > boot_time_ns():
-            guard.set_deadline(job.pid, deadline_ns)
             if not lock.is_held and not is_terminating:
                 is_terminating = True
                 received.append(signal.SIGTERM)
-            while received:
-                watchdog.signal_session(job.pid, received.pop(0))
-            with suppress(subprocess.TimeoutExpired):
-                job.wait(POLL_INTERVAL_S)
-                break
-            guard.check()
+            guard.update(deadline_ns, received)
+            if (status := guard.wait(POLL_INTERVAL_S)) is not None:
+                return status if status >= 0 else EXIT_SIGNAL_BASE - status
     finally:
-        watchdog.signal_session(job.pid, signal.SIGKILL)  # No process may outlive the lock.
-        status = job.wait()
-    return status if status >= 0 else EXIT_SIGNAL_BASE - status
+        guard.kill_job()  # No process may outlive the lock.
+    return EXIT_LOST
 
 
-def _start_job(guard: Watchdog, lock: Lock, command: Sequence[str], deadline_ns: int) -> subprocess.Popen[bytes]:
+def _make_variables(lock: Lock) -> dict[str, str]:
     variables = {"PAXOS_LOCK_TOKEN": str(lock.token), "PAXOS_LOCK_KEY": str(lock.key)}
     if isinstance(lock, Run):
         variables["PAXOS_LOCK_PERIOD"] = str(int(lock.period.timestamp()))
-    return subprocess.Popen(
-        command,
-        env=os.environ | variables,
-        close_fds=False,
-        start_new_session=True,
-        # The child registers itself, because this process can be killed right after it has forked.
-        preexec_fn=lambda: guard.set_deadline(os.getpid(), deadline_ns),  # noqa: PLW1509 - it takes no locks
-    )
-
-
-def _handle_stop_signals(handler: signal._HANDLER) -> None:
-    for number in STOP_SIGNALS:
-        if signal.getsignal(number) is not signal.SIG_IGN:  # As under `nohup`.
-            signal.signal(number, handler)
+    return variables
 
 
 def _exit_on_signal(number: int, _: FrameType | None) -> NoReturn:
