@@ -409,7 +409,10 @@ def _list_newer_versions(latest: NodeStatus, statuses: Statuses) -> dict[int, se
 
 def _find_application_upgrade(latest: NodeStatus, statuses: Statuses) -> ApplicationVersion | None:
     """Return the newest application version that all members support, unless it is already active."""
-    return max(set.intersection(*_list_newer_versions(latest, statuses).values()), default=None)
+    common = set.intersection(*_list_newer_versions(latest, statuses).values())
+    # A node lists a version's present fingerprint before those that it only accepts, and `max` returns the first.
+    preferred = [version for version in latest.supported_application_versions if version in common]
+    return max((*preferred, *sorted(common)), key=lambda version: version.number, default=None)
 
 
 def _runs_version(status: NodeStatus, version: ApplicationVersion | None) -> bool:

@@ -40,10 +40,11 @@ class InstalledVersions:
 
     def __init__(self, newest_class: type[StateMachine]) -> None:
         self._classes = _find_classes(newest_class)
-        self._fingerprints = {
-            number: read_code(cls.definition if issubclass(cls, Derived) else cls).fingerprint
+        self.code = {
+            number: read_code(cls.definition if issubclass(cls, Derived) else cls)
             for number, cls in self._classes.items()
         }
+        """The code of each version, oldest first."""
         self._empty = {
             number: cls()
             for number, cls in self._classes.items()
@@ -51,17 +52,20 @@ class InstalledVersions:
         }
         """An unused instance of each version of a custom `Application`."""
         number = newest_class.version
-        self.newest = ApplicationVersion(number, self._fingerprints[number], self._get_schema(number))
+        self.newest = ApplicationVersion(number, self.code[number].fingerprint, self._get_schema(number))
         """The version of a new cluster."""
         self.supported = [
             ApplicationVersion(number, fingerprint)
-            for number, actual in self._fingerprints.items()
-            for fingerprint in (
-                actual,
-                *(recorded for recorded, edited in self._classes[number].harmless_edits.items() if edited == actual),
-            )
+            for number, code in self.code.items()
+            # A node of release 0.6.0 knows only the full fingerprint, and the members must have one in common.
+            for fingerprint in dict.fromkeys((code.fingerprint, code.full_fingerprint, *self._list_edited(number)))
         ]
         """All versions that this code can run, including those from before a harmless edit. They have no schema."""
+
+    def _list_edited(self, number: int) -> list[str]:
+        """Return the fingerprints that a version had before edits that its class declares to be harmless."""
+        edits = self._classes[number].harmless_edits
+        return [recorded for recorded, edited in edits.items() if self.code[number].has_fingerprint(edited)]
 
     def _get_schema(self, number: int) -> str:
         return self._empty[number].contract.digest if number in self._empty else ""
@@ -103,14 +107,14 @@ class InstalledVersions:
                 f"members. {_GUIDE}. {_FRESH_HINT}"
             )
         is_from_old_format = number in self._empty and not version.schema  # Later formats record the schema.
-        is_edited = version.fingerprint != self._fingerprints.get(number)
+        is_edited = number not in self.code or not self.code[number].has_fingerprint(version.fingerprint)
         harm = is_from_old_format and is_edited and self._empty[number].indirect_tables.describe_misplaced_table()
         if harm:
             return (
                 f"{problem}, but class {self._classes[number].__name__} now {harm}. That is not a harmless edit. "
                 f"Revert it, and make the change in a subclass with `version = {number + 1}`. {_GUIDE}. {_FRESH_HINT}"
             )
-        if ApplicationVersion(number, version.fingerprint) in self.supported:
+        if not is_edited or ApplicationVersion(number, version.fingerprint) in self.supported:
             return ""
         if number > self.newest.number:
             return f"{problem}, but version {self.newest.number} is installed. Install the newer code. {_GUIDE}"
@@ -120,7 +124,7 @@ class InstalledVersions:
                 f"unchanged, and define version {self.newest.number} as a subclass of it. {_GUIDE}"
             )
         name = self._classes[number].__name__
-        actual = self._fingerprints[number]
+        actual = self.code[number].fingerprint
         return (
             f"{problem}, but class {name} or code that it uses was edited (fingerprint {actual}), which could change "
             f"earlier results. Revert the edit, and make the change in a subclass with `version = {number + 1}`. If "

@@ -12,9 +12,13 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
+from paxos_twisted.admin.admin_client import NodeStatus
 from paxos_twisted.apps.kv.state_machine import Get, KeyValueStore, Put, Stored
+from paxos_twisted.cli.member_commands import _find_application_upgrade
 from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.types import NodeId
 from paxos_twisted.protocol.client import encode_request_batch
+from paxos_twisted.protocol.command import ApplicationVersion
 from paxos_twisted.server.clients.codec import RequestCodec
 from paxos_twisted.server.web.admin_api import _choose_application_version
 from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
@@ -98,6 +102,40 @@ def test_suggested_declaration_accepts_exactly_one_edit(install: Install) -> Non
     declared = f"{renamed}    {declaration}"
     assert not install(declared)[0].describe_incompatibility(recorded)
     assert install(declared.replace("+ amount", "- amount"))[0].describe_incompatibility(recorded)
+
+
+ALIASED = (
+    f"type Name = str\ntype Spare = list[Other]\nclass Other: pass\n{VERSION_1.replace('name: str', 'name: Name')}"
+)
+ALIASED_IN_0_6_0 = ApplicationVersion(1, "15eaf5c7c45da721")
+
+
+@pytest.mark.parametrize(
+    ("source", "is_accepted"),
+    [
+        pytest.param(ALIASED, True, id="unchanged"),
+        pytest.param(f"type A = int\n{ALIASED}type B = A\nclass New: pass\ntype C = New", True, id="around it"),
+        pytest.param(ALIASED + "".join(f"type A{index} = int\n" for index in range(20)), True, id="many"),
+        pytest.param(ALIASED.replace("Name = str", "Name = (str | str)"), False, id="used alias edited"),
+        pytest.param(f"type Table = int\n{ALIASED}", False, id="used name hidden"),
+        pytest.param(ALIASED.replace("+ amount", "- amount") + "type A = int", False, id="rule edited too"),
+    ],
+)
+def test_unused_type_alias_is_no_edit(install: Install, source: str, is_accepted: bool) -> None:
+    installed = install(ALIASED)[0]
+    assert ALIASED_IN_0_6_0 in installed.supported
+    code = install(source)[0]
+    for fingerprint in ALIASED_IN_0_6_0.fingerprint, installed.newest.fingerprint:
+        assert (code.describe_incompatibility(ApplicationVersion(1, fingerprint)) == "") == is_accepted
+
+
+def test_new_cluster_does_not_record_unused_type_aliases(install: Install) -> None:
+    assert install(f"type Spare = int\n{VERSION_1}")[0].newest == install(VERSION_1)[0].newest
+
+
+def test_edit_that_was_declared_under_0_6_0_stays_harmless(install: Install) -> None:
+    declared = f"{ALIASED}    harmless_edits = { {'0' * 16: ALIASED_IN_0_6_0.fingerprint} }\ntype A = int"
+    assert install(declared)[0].describe_incompatibility(ApplicationVersion(1, "0" * 16)) == ""
 
 
 def test_fingerprint_is_stable_across_releases_and_python_versions(
@@ -205,3 +243,15 @@ def test_finalized_cluster_can_switch_to_an_edited_version_with_a_table_in_a_hel
     state.application.format = LATEST_FORMAT
     chosen = _choose_application_version(Mock(state=state), requested, LATEST_FORMAT)
     assert chosen == installed.add_schema(requested, LATEST_FORMAT)
+
+
+@pytest.mark.parametrize("alias", ["A", "B", "C", "D"])  # Either fingerprint may be the greater one.
+def test_upgrade_records_unused_type_aliases_only_for_a_node_of_0_6_0(install: Install, alias: str) -> None:
+    installed, _ = install(f"{VERSION_2}type {alias} = int")
+    new = Mock(NodeStatus, members=[Mock(node=1), Mock(node=2)], application_version=installed.supported[0])
+    new.supported_application_versions = installed.supported
+    full = ApplicationVersion(2, installed.code[2].full_fingerprint)
+    old = Mock(NodeStatus, supported_application_versions=[full])
+    assert _find_application_upgrade(new, {NodeId(1): new, NodeId(2): old}) == full
+    chosen = _find_application_upgrade(new, {NodeId(1): new, NodeId(2): new})
+    assert chosen == ApplicationVersion(2, install(VERSION_2)[0].newest.fingerprint)
