@@ -186,6 +186,8 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         for name in self._indexes:
             check_derived_attribute(name, getattr(application, name))
         attributes = {name: value for name, value in vars(application).items() if name not in self._indexes}
+        self.fixed_attributes: Mapping[str, Any] = attributes
+        """The application's attributes, except those that `rebuild_indexes` assigns."""
         helpers = check_attributes(application, attributes)
         if self._guard is not None:
             self._guard.helpers = helpers

@@ -87,7 +87,10 @@ def check_attributes(application: Application, attributes: Mapping[str, Any]) ->
             raise TypeError(f"{name} is a class attribute; create it in __init__")
         is_exempt = name.startswith("__") or name == "harmless_edits" or value is MetricsProvider.counts
         if not is_exempt and is_stateful(value):
-            raise TypeError(f"class attribute {name} is mutable; keep state in a Table, and constants in the module")
+            raise TypeError(
+                f"class attribute {name} is mutable; keep state in a Table, and a constant in a tuple, a frozenset or "
+                "a frozendict"
+            )
     return _find_helpers(application, attributes)
 
 

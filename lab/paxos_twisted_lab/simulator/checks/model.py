@@ -7,10 +7,11 @@ own logic is verified separately against its checker model, by `search_order` an
 
 import os
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from operator import itemgetter
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -18,12 +19,15 @@ from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.types import Slot
 from paxos_twisted.protocol.command import ApplicationVersion, Command, InternalCommand, KeyedCommand, UserChange
+from paxos_twisted.statemachine.applications.adapter import ApplicationAdapter
 from paxos_twisted.statemachine.applications.versions import get_installed_versions
+from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.optional import Hosted, Redacts, Timestamped, Upgradable, get_definition
 from paxos_twisted.statemachine.replicated_state import is_rejection
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS, SPEAK_AS_PREFIX, extract_user_id, implies
 from paxos_twisted_lab.simulator.checks.determinism import scan_for_nondeterminism, watch_for_nondeterminism
+from paxos_twisted_lab.simulator.checks.outside_state import OutsideStateCheck
 from paxos_twisted_lab.simulator.checks.replay import find_process_dependence, get_replay_process
 from paxos_twisted_lab.simulator.checks.replay_worker import (
     WORKER_VARIABLE,
@@ -33,6 +37,12 @@ from paxos_twisted_lab.simulator.checks.replay_worker import (
     encode_effects,
     encode_rows,
 )
+
+CHAINED_TIMERS_MAX: Final = 100
+"""The number of timers that `run_remaining_timers` adds to the pending ones, because a chain may never end."""
+
+END_OF_TIME_MS: Final = 253_370_764_800_000
+"""The start of the year 9999. A timer that is due later stands for "never", and no `datetime` may hold its time."""
 
 
 class ModelError(AssertionError):
@@ -123,6 +133,26 @@ class ReferenceModel:
             application.get_user_name = self._user_names.__getitem__
         self._forbidden: set[tuple[int, int]] = set()
         self._journal: list[Step] | None = None  # What `check_replay` repeats.
+        self._outside_state = OutsideStateCheck(self._newest) if self.is_custom and self._newest else None
+
+    def watch_replica(self, application: StateMachine) -> None:
+        """Make the other checks fail once a method of a replica's application keeps state outside its tables."""
+        if self._outside_state is not None:
+            self._outside_state.watch(application)
+
+    @contextmanager
+    def _watching(self, call: str) -> Iterator[None]:
+        """Check for state outside the tables in a call that the model may run before any replica does."""
+        if self._outside_state is None:
+            yield
+            return
+        assert isinstance(self.application, ApplicationAdapter)
+        with self._outside_state.checking(self.application, call):
+            yield
+
+    def _check_outside_state(self) -> None:
+        if self._outside_state is not None and self._outside_state.problem:
+            raise ModelError("determinism", self._outside_state.problem)
 
     def start_journal(self) -> None:
         """Record the commands of a custom application from now on, for `check_replay`."""
@@ -149,7 +179,8 @@ class ReferenceModel:
         is_upgraded = self.application.version > previous_version
         if is_upgraded:
             assert isinstance(self.application, Upgradable)
-            self.application.on_upgrade(previous_version)
+            with self._watching("on_upgrade"):
+                self.application.on_upgrade(previous_version)
         if self._journal is not None:
             rows = encode_rows(self.application) if is_upgraded else b""
             self._journal.append(Epoch(format_version, self.application.version, rows))
@@ -164,6 +195,7 @@ class ReferenceModel:
         Raises:
             ModelError: Exactly-once execution, authorization or state equality is violated.
         """
+        self._check_outside_state()
         results = self.results
         if slot < len(results):
             if results[slot] != result:
@@ -285,6 +317,7 @@ class ReferenceModel:
         Raises:
             ModelError: The result is wrong, or the user lacks permission.
         """
+        self._check_outside_state()
         if slot == len(self.results) - 1 and not is_rejection(result):
             expected = self._execute(op, client)
             if result != expected or not self._is_authorized(client, op):
@@ -300,6 +333,7 @@ class ReferenceModel:
         Raises:
             ModelError: A table differs.
         """
+        self._check_outside_state()
         for model_table, table in zip(self.application.tables(), replica.tables(), strict=True):
             expected = dict(model_table.items())
             actual = dict(table.items())
@@ -307,6 +341,42 @@ class ReferenceModel:
                 raise ModelError(
                     "state-equality",
                     f"{model_table.name}: {sorted(actual.items())} instead of {sorted(expected.items())}",
+                )
+
+    def run_remaining_timers(self, now_ms: int) -> None:
+        """Run an `Application`'s pending timers, and some of those that they set. No replica can be checked afterward.
+
+        Raises:
+            ModelError: A timer raises an exception other than `Rejected`, or is nondeterministic.
+        """
+        application = self.application
+        assert isinstance(application, ApplicationAdapter)
+        if not (due := application.due_operations(END_OF_TIME_MS)):
+            return
+        timers, _ = application.find_timer_row(due[0])
+        pending = [timer for timer in timers if timer[0] <= END_OF_TIME_MS]
+        limit = len(pending) + CHAINED_TIMERS_MAX
+        self._run_timers(application, now_ms, limit)
+        # A chain with a short period has kept the later timers from their turn. They now run late, as after an outage.
+        if remaining := [at_ms for at_ms, call in pending if (at_ms, call) in timers]:
+            self._run_timers(application, max(*remaining, application.time_ms), limit)
+
+    def _run_timers(self, application: ApplicationAdapter, now_ms: int, limit: int) -> None:
+        """Run up to `limit` timers in order, each when it is due, but not before `now_ms`."""
+        failures: list[ApplicationFailed] = []
+        application.on_failure = failures.append
+        self._journal = None
+        for _ in range(limit):
+            if not (due := application.due_operations(END_OF_TIME_MS)):
+                return
+            application.time_ms = now_ms = max(now_ms, due[0].at_ms)
+            with self._watching(application.describe(due[0])):
+                self._execute(due[0], 0)
+            self._check_outside_state()
+            # A test that ends in the middle of a process may leave a timer that has every reason to decline.
+            if failure := next((each for each in failures if each.error_type != "Rejected"), None):
+                raise ModelError(
+                    "application-error", f"a timer raises an exception after the end of the test: {failure.text}"
                 )
 
     def find_effect(self, client: int, seq: int, result: Any) -> tuple[Slot, Any] | None:

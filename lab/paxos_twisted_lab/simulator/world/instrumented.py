@@ -46,12 +46,24 @@ class InstrumentedState(ReplicatedState):
     """The checker of the epoch in which the state last reported."""
 
     def __init__(
-        self, node: NodeId, application: StateMachine, session_expiry_slots: int, *, is_ordered: bool, limits: Limits
+        self,
+        node: NodeId,
+        application: StateMachine,
+        session_expiry_slots: int,
+        *,
+        is_ordered: bool,
+        limits: Limits,
+        watch_application: Callable[[StateMachine], None],
     ) -> None:
+        self._watch_application = watch_application
         super().__init__(application, session_expiry_slots, is_ordered=is_ordered, limits=limits)
         self._node = node
         self._ended_epoch: int | None = None
         self._is_reporting = False
+
+    def _attach_application(self) -> None:
+        super()._attach_application()
+        self._watch_application(self.application)
 
     def start_reporting(self, invariants: Invariants, snapshot: SnapshotCompleteRecord | None) -> None:
         """Present the state to an epoch's checker as `snapshot`, or as a new one if it came from an earlier epoch."""

@@ -221,7 +221,12 @@ class SimNode:
         application.format = format_version
         is_ordered = ENGINES[spec.adapter.name].is_totally_ordered
         return InstrumentedState(
-            self.node, application, spec.session_ttl_slots, is_ordered=is_ordered, limits=spec.limits
+            self.node,
+            application,
+            spec.session_ttl_slots,
+            is_ordered=is_ordered,
+            limits=spec.limits,
+            watch_application=self._env.model.watch_replica,
         )
 
     def open_epoch(self, recovered: RecoveryResult, state: ReplicatedState) -> EpochResources:

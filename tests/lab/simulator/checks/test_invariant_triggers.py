@@ -9,7 +9,7 @@ import os
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
-from functools import cache
+from functools import cache, partial
 from operator import methodcaller as call
 from random import Random
 from typing import Any, get_args
@@ -304,7 +304,36 @@ def replay_process_id(model: ReferenceModel) -> None:
     model.check_replay()
 
 
+class Forgetful(Application):
+    calls = 0
+
+    @command
+    def start(self) -> None:
+        Forgetful.calls += 1
+
+
+class Dud(Application):
+    @command
+    def start(self) -> None:
+        self.context.schedule(1, Dud.fail)
+
+    @command(internal=True)
+    def fail(self) -> None:
+        raise ValueError
+
+
+def start(definition: type[Application], model: ReferenceModel) -> None:
+    machine = get_state_machine_class(definition)()
+    model = ReferenceModel(get_state_machine_class(definition)())
+    model.watch_replica(machine)
+    op = machine.client_operations["Start"][-1]()
+    model.check(Slot(0), Command(ClientId(7), Slot(-1), 1, 1, op), machine.apply(op, 7))
+    model.run_remaining_timers(0)
+
+
 MODEL: Triggers = {
+    "determinism: .* changed .*Forgetful.calls": [partial(start, Forgetful)],
+    "application-error: a timer raises": [partial(start, Dud)],
     "determinism: .* in another process": [replay_process_id],
     r"determinism: .* uses time_ns\(\)": [press_stopwatch],
     "state-equality: a no-op": [call("check", 2, None, BankResult(1, 10))],
