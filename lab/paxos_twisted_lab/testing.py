@@ -19,31 +19,39 @@ from paxos_twisted.statemachine.applications.versions import get_installed_versi
 from paxos_twisted.statemachine.known_permissions import check_permissions
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS
+from paxos_twisted_client.adapters.asyncio import AsyncioRunner
 from paxos_twisted_client.adapters.blocking import BlockingRunner
 from paxos_twisted_client.adapters.twisted import make_reactor_io
 from paxos_twisted_client.client import Client
-from paxos_twisted_client.core.executor import Call, RequestExecutor
 from paxos_twisted_client.core.pool import Pool
-from paxos_twisted_client.exceptions import make_rejection
+from paxos_twisted_lab.simulated_runners import (
+    WAIT_MS,
+    SharedSimulation,
+    SimulatedAsyncioRunner,
+    SimulatedBlockingRunner,
+)
+from paxos_twisted_lab.simulator.checks.invariants import InvariantError
+from paxos_twisted_lab.simulator.checks.model import ModelError
 from paxos_twisted_lab.simulator.setup.applications import NEXT_FORMAT, Workload
 from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
 from paxos_twisted_lab.simulator.world.clients import dial
 from paxos_twisted_lab.simulator.world.cluster import SimCluster
+from paxos_twisted_lab.version_pins import check_deployed
 
-WAIT_MS: Final = 30_000
-"""Virtual time for which a test waits for an event or a leader."""
+__all__ = ["Cluster", "check_deployed", "cluster"]
 
 SETTLE_MS: Final = 300
 """Virtual time in which a healthy cluster polls its timers and applies them."""
 
 
 class Cluster:
-    """A running test cluster. Use `cluster` to create one. Its nodes are numbered from 1."""
+    """A running test cluster. Use `cluster` to create one. Its nodes are numbered from 1. Threads may share it."""
 
     def __init__(self, app: App, simulation: SimCluster) -> None:
         self._app = app
-        self._simulation = simulation
+        self._shared = SharedSimulation(simulation)
         self._client_count = 0
+        self._asyncio_runners: list[SimulatedAsyncioRunner] = []
         self._wait_until(simulation.is_serving)
         self._client = self.connect()
 
@@ -65,8 +73,34 @@ class Cluster:
         Raises:
             ValueError: A real cluster would refuse one of the permissions.
         """
-        simulation = self._simulation
-        env = self._simulation.env
+        with self._shared.use() as simulation:
+            pool = self._open_pool(simulation, user, permissions)
+            return Client(SimulatedBlockingRunner(pool, self._shared), pool.codec, pool.incarnations)
+
+    def connect_asyncio(
+        self, user: str = "", permissions: tuple[str, ...] = (ALL_PERMISSIONS,)
+    ) -> Client[AsyncioRunner]:
+        """Open an asyncio client, which works in any event loop until the cluster ends.
+
+        The cluster's time passes while a call is under way. A subscription waits without a limit for the next event,
+        and no time passes meanwhile, so use `advance` if a timer publishes it. `asyncio.sleep` and `asyncio.timeout`
+        use real time.
+
+        Args:
+            user: As for `connect`.
+            permissions: As for `connect`.
+
+        Raises:
+            ValueError: A real cluster would refuse one of the permissions.
+        """
+        with self._shared.use() as simulation:
+            pool = self._open_pool(simulation, user, permissions)
+            runner = SimulatedAsyncioRunner(pool, self._shared)
+            self._asyncio_runners.append(runner)
+            return Client(runner, pool.codec, pool.incarnations)
+
+    def _open_pool(self, simulation: SimCluster, user: str, permissions: tuple[str, ...]) -> Pool:
+        env = simulation.env
         if user:
             application = simulation.model.application
             installed = get_installed_versions(self._app.state_machine())
@@ -82,15 +116,15 @@ class Cluster:
             endpoint=dial(env, -self._client_count, user),
         )
         addresses = [parse_address(address) for address in env.spec.addresses.values()]
-        pool = Pool(addresses, cluster=env.spec.name, application=self._app, io=io)
-        return Client(_SimulatedRunner(pool, simulation), pool.codec, pool.incarnations)
+        return Pool(addresses, cluster=env.spec.name, application=self._app, io=io)
 
     # Time
 
     @property
     def now_ms(self) -> int:
         """The cluster's time in Unix milliseconds. Each call takes a few milliseconds."""
-        return self._simulation.unix_ms
+        with self._shared.use() as simulation:
+            return simulation.unix_ms
 
     def advance(self, seconds: float) -> None:
         """Let time pass, and run the timers that become due. Idle time is skipped, so it costs nothing.
@@ -98,35 +132,29 @@ class Cluster:
         Args:
             seconds: The duration.
         """
-        simulation = self._simulation
-        end_ms = self.now_ms + round(seconds * 1000)
-        while (remaining_ms := end_ms - self.now_ms) > 0:
-            simulation.scheduler.events = 0
-            simulation.run(min(remaining_ms, SETTLE_MS))
-            if self._is_available():
-                simulation.skip_to_timer(end_ms - SETTLE_MS - self.now_ms)
-
-    def _is_available(self) -> bool:
-        """Return whether the cluster is available, so that time can be skipped up to the next timer."""
-        simulation = self._simulation
-        drivers = [simulation.nodes[node].driver for node in simulation.get_live_nodes()]
-        return any(driver is not None and not driver.not_ready_reason for driver in drivers)
+        with self._shared.use() as simulation:
+            end_ms = simulation.unix_ms + round(seconds * 1000)
+            while (remaining_ms := end_ms - simulation.unix_ms) > 0:
+                simulation.scheduler.events = 0
+                simulation.run(min(remaining_ms, SETTLE_MS))
+                if _is_available(simulation):
+                    simulation.skip_to_timer(end_ms - SETTLE_MS - simulation.unix_ms)
 
     # Faults and upgrades
 
     @property
     def leader(self) -> int:
         """The leader, after waiting for an election if necessary. With EPaxos, this is any running node."""
-        simulation = self._simulation
-        if not simulation.adapter.has_leader:
-            return simulation.get_live_nodes()[0]
-        simulation.scheduler.events = 0
-        return simulation.wait_for_leader(WAIT_MS)
+        with self._shared.use() as simulation:
+            if not simulation.adapter.has_leader:
+                return simulation.get_live_nodes()[0]
+            return simulation.wait_for_leader(WAIT_MS)
 
     def kill(self, *nodes: int) -> None:
         """Kill nodes. They keep their data."""
-        for node in nodes:
-            self._simulation.kill(NodeId(node))
+        with self._shared.use() as simulation:
+            for node in nodes:
+                simulation.kill(NodeId(node))
 
     def kill_leader(self) -> int:
         """Kill the leader, and return its ID."""
@@ -135,17 +163,20 @@ class Cluster:
 
     def restart(self, *nodes: int) -> None:
         """Start killed nodes, which recover from their disks."""
-        for node in nodes:
-            self._simulation.restart(NodeId(node))
+        with self._shared.use() as simulation:
+            for node in nodes:
+                simulation.restart(NodeId(node))
 
     def partition(self, *nodes: int) -> None:
         """Cut the links between some nodes and all others. Clients can still reach every node."""
-        for inside, outside in product(nodes, sorted({*self._simulation.ids} - {*nodes})):
-            self._simulation.cut_both(NodeId(inside), outside)
+        with self._shared.use() as simulation:
+            for inside, outside in product(nodes, sorted({*simulation.ids} - {*nodes})):
+                simulation.cut_both(NodeId(inside), outside)
 
     def heal(self) -> None:
         """Restore all links, and start all killed nodes."""
-        self._simulation.heal_all()
+        with self._shared.use() as simulation:
+            simulation.heal_all()
 
     def upgrade(self) -> None:
         """Restart the nodes one at a time with the newest version of the application, and finalize the upgrade.
@@ -153,20 +184,35 @@ class Cluster:
         Raises:
             ValueError: A real cluster would refuse to finalize it.
         """
-        simulation = self._simulation
-        _check_version(self._app, simulation.model.application.version)
-        for host in simulation.nodes.values():
-            host.change_version(NEXT_FORMAT)
-            simulation.run(SETTLE_MS)
-            self._wait_until(simulation.is_serving)
-        epoch = simulation.membership.epoch + 1
-        simulation.operator.set_members(simulation.ids, NEXT_FORMAT)
-        self._wait_until(lambda: all(host.epoch == epoch for host in simulation.nodes.values()))
-        simulation.run(SETTLE_MS)  # An exception in `on_upgrade` is reported once the new epoch runs.
+        with self._shared.use() as simulation:
+            _check_version(self._app, simulation.model.application.version)
+            for host in simulation.nodes.values():
+                host.change_version(NEXT_FORMAT)
+                simulation.run(SETTLE_MS)
+                self._wait_until(simulation.is_serving)
+            epoch = simulation.membership.epoch + 1
+            simulation.operator.set_members(simulation.ids, NEXT_FORMAT)
+            self._wait_until(lambda: all(host.epoch == epoch for host in simulation.nodes.values()))
+            simulation.run(SETTLE_MS)  # An exception in `on_upgrade` is reported once the new epoch runs.
 
     def _wait_until(self, condition: Callable[[], bool]) -> None:
-        self._simulation.scheduler.events = 0
-        self._simulation.run_until(condition, WAIT_MS, "the cluster is available")
+        with self._shared.use() as simulation:
+            simulation.run_until(condition, WAIT_MS, "the cluster is available")
+
+    def _close_asyncio_clients(self) -> None:
+        """End the subscriptions, which would otherwise wait forever."""
+        for runner in self._asyncio_runners:
+            runner.close()
+
+    def _run_final_checks(self) -> None:
+        with self._shared.use() as simulation:
+            if self._shared.failure is not None:
+                raise self._shared.failure
+            simulation.finish(is_probed=False)
+            try:
+                simulation.model.run_remaining_timers(simulation.unix_ms)
+            except ModelError as error:
+                raise InvariantError(error.invariant, error.description) from None
 
 
 @contextmanager
@@ -181,9 +227,12 @@ def cluster(
 ) -> Iterator[Cluster]:
     """Run a cluster for the duration of a test. At the end, heal all faults and check that the replicas agree.
 
-    An exception in the application fails the test with its traceback, and so does a use of the clock or of `random`. At
-    the end, another process repeats the commands. Its hash seed, time zone, locale and environment differ, and the test
-    fails if a command has another effect there. If it cannot import the class, there is a warning instead.
+    An exception in the application fails the test with its traceback, and so does a use of the clock or of `random`. So
+    does a method that keeps state outside its tables: in a variable, a class attribute or a cache of its own modules.
+
+    At the end, another process repeats the commands. Its hash seed, time zone, locale and environment differ, and the
+    test fails if a command has another effect there. If it cannot import the class, there is a warning instead. The
+    timers that are still pending then run, and the test fails if one raises an exception other than `Rejected`.
 
     Args:
         application: The application's class.
@@ -213,9 +262,18 @@ def cluster(
     )
     simulation = SimCluster(seed, spec)
     simulation.start()
-    yield Cluster(app, simulation)
-    simulation.scheduler.events = 0
-    simulation.finish(is_probed=False)
+    running = Cluster(app, simulation)
+    try:
+        yield running
+    finally:
+        running._close_asyncio_clients()
+    running._run_final_checks()
+
+
+def _is_available(simulation: SimCluster) -> bool:
+    """Return whether the cluster is available, so that time can be skipped up to the next timer."""
+    drivers = [simulation.nodes[node].driver for node in simulation.get_live_nodes()]
+    return any(driver is not None and not driver.not_ready_reason for driver in drivers)
 
 
 def _check_version(app: App, active_version: int) -> None:
@@ -236,24 +294,3 @@ class _UpgradableWorkload(Workload):
         application = super().make_application() if version >= NEXT_FORMAT else self._first()
         application.name = self.name
         return application
-
-
-class _SimulatedRunner(BlockingRunner):
-    """A runner that advances the simulation instead of blocking."""
-
-    def __init__(self, pool: Pool, simulation: SimCluster) -> None:
-        self._executor = RequestExecutor(pool)
-        self._scheduler = simulation.scheduler
-
-    async def perform(self, call: Call) -> None:
-        scheduler = self._scheduler
-        end_ms = scheduler.now_ms + WAIT_MS + round(1000 * (call.timeout_s or 0))
-        self._executor.start(call, self._executor.pool.now_ns())
-        while not call.is_done and scheduler.step(end_ms):
-            pass
-        if not call.is_done:
-            self._executor.cancel(call)
-            raise make_rejection("timeout", f"no event within {WAIT_MS // 1000} s")
-
-    def close(self) -> None:
-        self._executor.close()
