@@ -55,7 +55,7 @@ def test_calls_overlap_and_survive_a_failover(engine: str) -> None:
         assert sorted(await calls) == [*range(20, 25)]
         assert await client.call(Tickets.owner, 24) == "ann"
 
-    with testing.cluster(Tickets, engine=engine) as cluster:
+    with testing.cluster(Tickets, engine=engine, replay=False) as cluster:
         asyncio.run(main(cluster))
 
 
@@ -77,7 +77,7 @@ def test_waiting_subscription_stops_the_time_and_gets_every_event() -> None:
         cluster.call(Tickets.take)
         assert await second == (1, 0)
 
-    with testing.cluster(Tickets) as cluster:
+    with testing.cluster(Tickets, replay=False) as cluster:
         asyncio.run(main(cluster))
 
 
@@ -91,7 +91,7 @@ def test_subscription_without_events_is_refused_or_canceled() -> None:
             async with asyncio.timeout(0.01):
                 await anext(client.subscribe("sold", 1, incarnation=client.incarnation))
 
-    with testing.cluster(Tickets) as cluster:
+    with testing.cluster(Tickets, replay=False) as cluster:
         asyncio.run(main(cluster))
 
 
@@ -110,7 +110,7 @@ def test_canceled_call_is_not_retried() -> None:
         cluster.advance(seconds=3)
         assert await client.call(Tickets.take) == 0
 
-    with testing.cluster(Tickets) as cluster:
+    with testing.cluster(Tickets, replay=False) as cluster:
         asyncio.run(main(cluster))
 
 
@@ -124,7 +124,7 @@ def test_threads_and_event_loops_share_a_client_until_the_end() -> None:
                     loop.call_soon_threadsafe(has_all.set)
         return count
 
-    with asyncio.Runner() as runner, ThreadPoolExecutor(5) as pool, testing.cluster(Tickets) as cluster:
+    with asyncio.Runner() as runner, ThreadPoolExecutor(5) as pool, testing.cluster(Tickets, replay=False) as cluster:
         loop = runner.get_loop()
         has_all = asyncio.Event()
         client = cluster.connect_asyncio()
@@ -137,5 +137,9 @@ def test_threads_and_event_loops_share_a_client_until_the_end() -> None:
 
 
 def test_exception_fails_the_test_although_a_handler_catches_it() -> None:
-    with pytest.raises(InvariantError, match="KeyError"), testing.cluster(Tickets) as cluster, suppress(Exception):
+    with (
+        pytest.raises(InvariantError, match="KeyError"),
+        testing.cluster(Tickets, replay=False) as cluster,
+        suppress(Exception),
+    ):
         asyncio.run(cluster.connect_asyncio().call(Tickets.owner, 7))

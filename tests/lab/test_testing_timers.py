@@ -59,7 +59,7 @@ class HoldsV2(Holds):
 def test_inherited_timer_that_an_upgrade_breaks_fails_the_test(is_ticking: bool) -> None:
     with (
         pytest.raises(InvariantError, match=r"(?s)after the end of the test.*self\.expired\.publish"),
-        testing.cluster(HoldsV2, version=1) as cluster,
+        testing.cluster(HoldsV2, version=1, replay=False) as cluster,
     ):
         cluster.call(Holds.hold, 1, 86_400_000)
         if is_ticking:
@@ -68,7 +68,7 @@ def test_inherited_timer_that_an_upgrade_breaks_fails_the_test(is_ticking: bool)
 
 
 def test_endless_declining_and_unreachable_timers_are_accepted() -> None:
-    with testing.cluster(Holds) as cluster:
+    with testing.cluster(Holds, replay=False) as cluster:
         cluster.call(Holds.start_ticking)
         cluster.call(Holds.hold, 1, 5000)
         cluster.call(Holds.hold, 2, 5000)

@@ -256,7 +256,7 @@ def test_generated_plans_cover_edge_cases() -> None:
 
 FIXED_LIMITS = {
     # Properties of the wire and storage formats.
-    "CHUNKS_MAX", "CLIENT_ID_MAX", "NODE_ID_MAX", "SNAPSHOT_CHUNK_BYTES_MAX",
+    "ALIAS_SUBSETS_MAX", "CHUNKS_MAX", "CLIENT_ID_MAX", "NODE_ID_MAX", "SNAPSHOT_CHUNK_BYTES_MAX",
     "SECTION_BYTES_MAX", "SLOTS_AHEAD_MAX",
     # Accounting units, and thresholds of free space, which the nemesis varies instead.
     "BYTES_PER_COST_UNIT", "ROW_OVERHEAD_BYTES", "RUN_OVERHEAD_BYTES", "ADMIN_RESERVE_BYTES",
