@@ -39,6 +39,7 @@ from paxos_twisted.protocol.command import (
 from paxos_twisted.statemachine.tables.table import ShardedTable
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted_lab.roles.loader import RoleError
+from paxos_twisted_lab.simulator.checks.equality import is_same
 from paxos_twisted_lab.simulator.checks.model import ModelError, ReferenceModel
 
 RECONFIGURATION_PREFIX = msgspec.msgpack.encode(Reconfiguration(0, (), NO_SLOT))[:2]
@@ -288,7 +289,7 @@ class Invariants:
                 "reply-integrity", f"node {node} replies to a request that is not applied [{reply.client}/{reply.seq}]"
             )
         slot, result = effect
-        if result != actual:
+        if not is_same(result, actual):
             raise InvariantError(
                 "reply-integrity",
                 f"node {node} replies to {reply.client}/{reply.seq} with {actual!r}, expected {result!r}",
@@ -391,7 +392,7 @@ class Invariants:
         """Check durability: every acknowledged request must have taken effect with the result that the client saw."""
         for client, seq, result in replies:
             effect = self.model.find_effect(client, seq, result)
-            if effect is None or effect[1] != result:
+            if effect is None or not is_same(effect[1], result):
                 raise InvariantError(
                     "durability", f"request {client}/{seq} returned {result!r}, but its final effect is {effect!r}"
                 )
@@ -505,7 +506,7 @@ class LogInvariants(Invariants):
         log = self.commands
         for command, result in zip(commands, results, strict=True):
             if slot < len(log):
-                if log[slot] != command:
+                if not is_same(log[slot], command):
                     raise InvariantError(
                         "agreement",
                         f"node {node} applies a different command than its peers in slot {slot} "

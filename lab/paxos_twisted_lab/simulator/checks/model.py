@@ -27,6 +27,7 @@ from paxos_twisted.statemachine.replicated_state import is_rejection
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS, SPEAK_AS_PREFIX, extract_user_id, implies
 from paxos_twisted_lab.simulator.checks.determinism import scan_for_nondeterminism, watch_for_nondeterminism
+from paxos_twisted_lab.simulator.checks.equality import is_same
 from paxos_twisted_lab.simulator.checks.outside_state import OutsideStateCheck
 from paxos_twisted_lab.simulator.checks.replay import find_process_dependence, get_replay_process
 from paxos_twisted_lab.simulator.checks.replay_worker import (
@@ -72,7 +73,7 @@ class IdempotencyModel:
     def check_conflict(self, slot: Slot, command: KeyedCommand[Any]) -> None:
         """Check that a command that was rejected for reusing a key differs from the key's latest execution."""
         use = self._uses.get((extract_user_id(command.client), command.idempotency_key))
-        if use is None or use[2] == command.op:
+        if use is None or is_same(use[2], command.op):
             raise ModelError("exactly-once", f"slot {slot} rejects a valid idempotency key [{command!r}]", [slot])
         self.conflicts += 1
 
@@ -82,7 +83,7 @@ class IdempotencyModel:
         key = command.idempotency_key
         if (user_id, key) in self._uses:
             count, first_slot, op, first_result = self._uses[user_id, key]
-            if (op, first_result) == (command.op, result):
+            if is_same((op, first_result), (command.op, result)):
                 self.replays += 1
                 return True
             if self._counts[user_id] - count < self.retained:
@@ -198,7 +199,7 @@ class ReferenceModel:
         self._check_outside_state()
         results = self.results
         if slot < len(results):
-            if results[slot] != result:
+            if not is_same(results[slot], result):
                 raise ModelError(
                     "state-equality",
                     f"slot {slot} has different results on two nodes [{results[slot]!r}, {result!r}]",
@@ -232,7 +233,7 @@ class ReferenceModel:
             return
         is_reread = previous is not None and not is_cached
         if previous is not None and not is_reread:
-            if result != previous[1]:
+            if not is_same(result, previous[1]):
                 raise ModelError(
                     "exactly-once",
                     f"a request takes effect in slot {previous[0]}, and again in slot {slot} "
@@ -251,7 +252,7 @@ class ReferenceModel:
         else:
             self.set_time(getattr(command, "time_ms", 0))
             expected = self._execute(command.op, command.client)
-        if result != expected:
+        if not is_same(result, expected):
             raise ModelError(
                 "exactly-once", f"slot {slot} ({command!r}) returned {result!r}, expected {expected!r}", slots=[slot]
             )
@@ -320,7 +321,7 @@ class ReferenceModel:
         self._check_outside_state()
         if slot == len(self.results) - 1 and not is_rejection(result):
             expected = self._execute(op, client)
-            if result != expected or not self._is_authorized(client, op):
+            if not is_same(result, expected) or not self._is_authorized(client, op):
                 raise ModelError(
                     "exactly-once",
                     f"a read at slot {slot} is inconsistent with the log [{op!r}: {result!r}, {expected!r}]",
@@ -388,4 +389,4 @@ class ReferenceModel:
         key = client, seq
         first = self.first_executions.get(key)
         executions = [*([first] if first else []), *self.rereads.get(key, ()), *self.reads.get(key, ())]
-        return min((effect for effect in executions if effect[1] == result), key=itemgetter(0), default=first)
+        return min((effect for effect in executions if is_same(effect[1], result)), key=itemgetter(0), default=first)
