@@ -9,13 +9,13 @@ from paxos_twisted.statemachine.applications.application import (
     MetricsProvider,
     QuotaPolicy,
     Record,
-    Rejected,
     command,
     query,
     replace,
 )
 from paxos_twisted.statemachine.applications.context import Context
 from paxos_twisted.statemachine.applications.methods import Declined, get_operation_type
+from paxos_twisted.statemachine.failures import Rejected
 from paxos_twisted.statemachine.state_machine import MetricSpec
 from paxos_twisted.statemachine.tables.index import Index
 from paxos_twisted.statemachine.tables.row_validation import InvalidRow, RowValidator, are_valid_counters

@@ -3,13 +3,16 @@
 import math
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from copy import copy
-from typing import Any, Concatenate, Self, TypeAliasType, TypeForm, overload
+from typing import Any, Concatenate, Self, TypeForm, overload
 
 import msgspec
 lazy from twisted.internet.defer import Deferred
 
 from paxos_twisted.protocol.client import Subscribe
 from paxos_twisted.statemachine.applications.methods import Declined, unwrap_result
+from paxos_twisted.statemachine.failures import QUERY_TIMEOUT_REASON, QUERY_TIMEOUT_TEXT
+from paxos_twisted.statemachine.values.annotations import take_apart
+from paxos_twisted.statemachine.values.parts import is_equivalent
 from paxos_twisted_client.core.codec import Codec, validate_idempotency_key
 from paxos_twisted_client.core.executor import OperationCall
 from paxos_twisted_client.core.incarnation import IncarnationTracker, describe_recovery
@@ -18,6 +21,7 @@ from paxos_twisted_client.core.topic_feed import EventsCall
 from paxos_twisted_client.exceptions import (
     ClusterRecoveredError,
     ConfigurationError,
+    DeclinedError,
     PaxosError,
     RejectedError,
     make_rejection,
@@ -166,7 +170,11 @@ class BaseClient[Runner: AnyRunner]:
 
     def _get_rejection(self, op: Any, result: Any) -> PaxosError | None:
         """Return the exception to raise if `result` is a rejection by the application, or None."""
-        return RejectedError(result.reason, result.text) if isinstance(result, Declined) else None
+        if not isinstance(result, Declined):
+            return None
+        # The node reports a slow query in the same form, because older clients would retry an unknown rejection.
+        is_from_node = (result.reason, result.text) == (QUERY_TIMEOUT_REASON, QUERY_TIMEOUT_TEXT)
+        return (RejectedError if is_from_node else DeclinedError)(result.reason, result.text)
 
 
 class Client[Runner: AnyRunner](BaseClient[Runner]):
@@ -197,9 +205,11 @@ class Client[Runner: AnyRunner](BaseClient[Runner]):
 
         Raises:
             TypeError: Clients cannot call the method, or the arguments do not match it.
-            RejectedError: The method raised `Rejected`, whose reason this has, or another exception (reason "failed").
-                The reason is "too-slow" if a query ran out of time, and "unsupported" if the cluster's method differs.
-            OutcomeUnknownError: No reply arrived in time. The command may still take effect.
+            DeclinedError: The method raised `Rejected`, whose reason this has.
+            RejectedError: The reason is "failed" if the method raised another exception, "too-slow" if a query ran out
+                of time, and "unsupported" if the cluster's method differs.
+            OutcomeUnknownError: No reply arrived in time, or the command failed in a way that may differ between nodes,
+                such as a stack overflow. It may still take effect.
         """
         return self.runner.run(self._call(method, args, kwargs))
 
@@ -262,13 +272,9 @@ class Client[Runner: AnyRunner](BaseClient[Runner]):
         """
         if event_type is not Any:
             declared = self._codec.find_topic(topic).family.event_type
-            if _resolve_alias(event_type) != _resolve_alias(declared):
+            if not is_equivalent(take_apart(event_type), take_apart(declared)):
                 raise TypeError(f"event_type must be {declared!r}, as topic {topic!r} declares, got {event_type!r}")
         return self.runner.iterate(self._iter_events(topic, start, incarnation, skip_missed=skip_missed))
-
-
-def _resolve_alias(form: Any) -> Any:
-    return _resolve_alias(form.__value__) if isinstance(form, TypeAliasType) else form
 
 
 def check_timeout(timeout_s: object) -> float:

@@ -28,6 +28,10 @@ class RejectedError(PaxosError):
         """A machine-readable error code, such as "funds", "exists" or "timeout"."""
 
 
+class DeclinedError(RejectedError):
+    """A method of the application raised `Rejected`. The `reason` is the application's own, never the cluster's."""
+
+
 class CompareFailedError(RejectedError):
     """A compare-and-set found that the key is missing or has a different value."""
 
@@ -65,7 +69,7 @@ class ClientClosedError(RejectedError):
 
 
 class OutcomeUnknownError(PaxosError):
-    """The request was sent, but no reply arrived in time.
+    """The request was sent, but no reply arrived in time, or it failed in a way that may differ between nodes.
 
     It may have been applied, or may still be. A retry can apply it twice unless both attempts use the same idempotency
     key and arguments.

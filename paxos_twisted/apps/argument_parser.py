@@ -22,7 +22,7 @@ from paxos_twisted.apps.struct_json import escape_field, get_kind
 from paxos_twisted.common.limits import NESTING_MAX
 from paxos_twisted.common.sanitize import quote_value
 from paxos_twisted.common.strict_json import make_object
-from paxos_twisted.statemachine.tables.shapes import is_positional
+from paxos_twisted.statemachine.values.shapes import MAPPING_TYPES, is_positional
 
 HEX_PREFIX: Final = "hex:"
 """The start of bytes that are written in hexadecimal instead of as text."""
@@ -37,7 +37,7 @@ _BYTES: Final = (inspect.BytesType, inspect.ByteArrayType, inspect.MemoryViewTyp
 _FREE_TEXT: Final = (inspect.StrType, *_BYTES)
 _RECORDS: Final = (inspect.StructType, inspect.DataclassType, inspect.NamedTupleType, inspect.TypedDictType)
 _ARRAYS: Final = (inspect.CollectionType, inspect.TupleType)
-_CONTAINERS: Final = (*_RECORDS, *_ARRAYS, inspect.DictType)
+_CONTAINERS: Final = (*_RECORDS, *_ARRAYS, *MAPPING_TYPES)
 
 _FORMATTED: Final[dict[type, tuple[type, str]]] = {
     inspect.UUIDType: (UUID, "a UUID such as 123e4567-e89b-12d3-a456-426614174000"),
@@ -52,7 +52,7 @@ _DESCRIPTIONS: Final[dict[type, str]] = {
     inspect.IntType: "an integer",
     inspect.FloatType: "a number such as 10.5",
     inspect.DecimalType: "a number such as 10.50",
-    inspect.DictType: "a JSON object",
+    **dict.fromkeys(MAPPING_TYPES, "a JSON object"),
     **dict.fromkeys(_FREE_TEXT, "a string"),
     **{info: description for info, (_, description) in _FORMATTED.items()},
 }
@@ -274,7 +274,7 @@ def _read_container(info: Any, value: Any, depth: int, *, is_only: bool) -> Any:
             if len(value) != len(info.item_types):
                 raise ValueError(f"expected an array of {len(info.item_types)} items, got {len(value)}")
             return tuple(_read_part(info.item_types[index], item, depth, index) for index, item in enumerate(value))
-        case inspect.DictType(), dict():
+        case inspect.DictType() | inspect.FrozenDictType(), dict():
             return make_object(list(_read_entries(info, value, depth)))
         case _, list() if is_positional(info):
             return _read_record(info, _name_items(info, value), depth)
@@ -283,7 +283,9 @@ def _read_container(info: Any, value: Any, depth: int, *, is_only: bool) -> Any:
     raise _MismatchError
 
 
-def _read_entries(info: inspect.DictType, value: dict[str, Any], depth: int) -> Iterator[tuple[Any, Any]]:
+def _read_entries(
+    info: inspect.DictType | inspect.FrozenDictType, value: dict[str, Any], depth: int
+) -> Iterator[tuple[Any, Any]]:
     is_untyped = isinstance(info.key_type, inspect.AnyType)
     for text, item in value.items():
         try:

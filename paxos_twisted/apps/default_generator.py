@@ -77,10 +77,11 @@ def _make_factory(info: inspect.Type) -> Factory:
             return _make_factory(info.type)
         case inspect.UnionType():
             return _make_union_factory([_make_factory(member) for member in info.types])
-        case inspect.DictType():
+        case inspect.DictType() | inspect.FrozenDictType():
             make_key = _make_factory(info.key_type)
             make_value = _make_factory(info.value_type)
-            return lambda choose, keys: {make_key(choose, keys): make_value(choose, keys)}
+            cls = dict if isinstance(info, inspect.DictType) else frozendict
+            return lambda choose, keys: cls({make_key(choose, keys): make_value(choose, keys)})
         case inspect.StructType() | inspect.NamedTupleType() | inspect.DataclassType() | inspect.TypedDictType():
             fields = {field.name: _make_factory(field.type) for field in info.fields}
             return lambda choose, keys: info.cls(**{name: make(choose, keys) for name, make in fields.items()})

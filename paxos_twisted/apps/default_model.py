@@ -33,7 +33,7 @@ class StateMachineModel(CheckerModel[Any, Any]):
         self.application = type(self._machine)
         super().__init__(fresh=fresh)
         self._is_partitioned = False
-        tables = [list[table.row_type] for table in self._machine.tables()]  # type: ignore[name-defined]
+        tables = [list[table.wire_type] for table in self._machine.tables()]  # type: ignore[name-defined]
         self._decode = msgspec.msgpack.Decoder(tuple[tuple(tables)]).decode  # type: ignore[misc]
         self._encode = msgspec.msgpack.Encoder().encode
         self._loaded_rows = self._empty_rows = self._dump_rows()
@@ -85,11 +85,12 @@ class StateMachineModel(CheckerModel[Any, Any]):
         return f"{key} contains {', '.join(str(row) for table in self._decode(value) for row in table) or 'nothing'}"
 
     def _dump_rows(self) -> bytes:
-        return self._encode([list(table.items()) for table in self._machine.tables()])
+        return self._encode([table.pack_rows(list(table.items())) for table in self._machine.tables()])
 
     def _load_rows(self, rows: Any) -> None:
         for table, entries in zip(self._machine.tables(), self._decode(rows), strict=True):
             table.replace_contents(table.make_empty())
-            table.update(entries)
+            for key, row in entries:
+                table.load_row(key, row)
         self._machine.rebuild_indexes()
         self._loaded_rows = rows

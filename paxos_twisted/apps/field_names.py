@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 from msgspec import NODEFAULT, inspect
 
-from paxos_twisted.statemachine.tables.shapes import can_hold, find_excess, is_positional
+from paxos_twisted.statemachine.values.shapes import MAPPING_TYPES, can_hold, find_excess, is_positional
 
 _Converter = Callable[[inspect.Type, Any], Any]
 
@@ -105,7 +105,7 @@ def _convert_parts(info: inspect.Type, value: Any, convert: _Converter) -> Any:
         return [convert(info.item_type, item) for item in value]
     if isinstance(value, list) and isinstance(info, inspect.TupleType) and len(value) == len(info.item_types):
         return list(map(convert, info.item_types, value, strict=True))
-    if isinstance(value, dict) and isinstance(info, inspect.DictType):
+    if isinstance(value, dict) and isinstance(info, MAPPING_TYPES):
         return {key: convert(info.value_type, item) for key, item in value.items()}
     if isinstance(value, dict) and (types := {field.encode_name: field.type for field in getattr(info, "fields", ())}):
         return {name: convert(types[name], item) if name in types else item for name, item in value.items()}

@@ -54,7 +54,7 @@ def _to_display(value: Any) -> Any:
         value = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     elif hasattr(value, "_asdict"):
         value = value._asdict()
-    if isinstance(value, dict):
+    if isinstance(value, dict | frozendict):
         keys = (_to_display(key) for key in value)
         names = (key if isinstance(key, str) else msgspec.json.encode(key).decode() for key in keys)
         return dict(zip(names, map(_to_display, value.values()), strict=True))

@@ -184,8 +184,9 @@ def export_rows(restored: RestoredState) -> Iterator[bytes]:
 def _encode_rows(state: ReplicatedState) -> Iterator[bytes]:
     state.application.format = LATEST_FORMAT  # An import has this format, and empties the tables that only it has.
     for table in (*state.application.tables(), state.idempotency.records):
-        row_info = inspect.type_info(get_args(table.row_type)[1])
-        for key, row in table.items():
+        row_info = inspect.type_info(get_args(table.wire_type)[1])
+        for pair in table.items():
+            [(key, row)] = table.pack_rows([pair])
             named_row = add_field_names(row_info, msgspec.json.decode(msgspec.json.encode(row)))
             comment = state.application.describe(FireTimer(*key)) if table.name == TIMERS_TABLE else ""
             line = msgspec.json.encode(ExportRow(table.name, key, named_row, comment))
@@ -330,7 +331,7 @@ def import_rows(file: Path, config: Config, stream: IO[bytes] | None = None) -> 
 
 def _load_rows(file: Path, reader: _ExportReader, tables: dict[str, Table[Any, Any]], application: str) -> None:
     """Replace the contents of the tables with the rows of `reader`."""
-    infos = {name: inspect.type_info(table.row_type) for name, table in tables.items()}
+    infos = {name: inspect.type_info(table.wire_type) for name, table in tables.items()}
     for table in tables.values():
         table.replace_contents(table.make_empty())  # `__init__` may have added rows.
     for line_number, raw in reader:
@@ -338,13 +339,13 @@ def _load_rows(file: Path, reader: _ExportReader, tables: dict[str, Table[Any, A
             if raw.table not in tables:
                 raise ValueError(f"application {application} has no table {raw.table!r}")
             table = tables[raw.table]
-            key, row = decode_named(b"[%b,%b]" % (raw.key, raw.row), table.row_type, infos[raw.table])
+            key, row = decode_named(b"[%b,%b]" % (raw.key, raw.row), table.wire_type, infos[raw.table])
             msgspec.msgpack.encode((key, row))  # Reject integers that are too large for a snapshot.
             if key in table:
                 raise ValueError("duplicate key")
             if raw.table == REVOCATIONS_TABLE and not re.fullmatch(f"{OPERATOR}|{NODE}-[1-9][0-9]{{0,2}}", key):
                 check_user_name(key)
-            table[key] = row
+            table.load_row(key, row)
         except (TypeError, ValueError, msgspec.DecodeError, OverflowError, RecursionError) as error:
             advice = "" if reader.begin else advise_on_old_export(application)
             fail(f"{file}:{line_number}: {error}{advice}")

@@ -376,8 +376,17 @@ VALUE_NESTING_MAX: Final = 100
 """Maximum depth of arrays and maps in a row, an event or a result. Python's own limit differs between replicas."""
 
 CALL_DEPTH_MAX: Final = 200
-"""Maximum number of nested calls of an application's own functions in a command. Each can take several of the 1,000
-frames that Python allows."""
+"""Maximum number of nested calls of an application's own functions in a command."""
+
+STACK_FRAMES_MAX: Final = 20 * CALL_DEPTH_MAX
+"""Maximum number of Python frames in a command, including those of libraries.
+
+Each of the application's own calls can bring further frames: two for a savepoint, and more for decorators and
+generators. With Python's default of 1,000, this limit would come before `CALL_DEPTH_MAX`.
+"""
+
+STACK_BYTES_MAX: Final = 2 * 2**20
+"""Maximum size of the native stack of a command. It holds about 12,000 levels of `json.loads`."""
 
 QUERY_SECONDS_MAX: Final = 0.4
 """Time limit of a custom application's query. It is half of the time after which a silent leader is replaced."""

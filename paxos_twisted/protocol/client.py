@@ -12,7 +12,7 @@ from msgspec import Meta
 
 from paxos_twisted.common.limits import LIMITS, NODE_ID_MAX, NODES_MAX, REQUEST_BATCH_MAX, TOPIC_CHARACTERS_MAX
 from paxos_twisted.common.types import ClientId, NodeId
-from paxos_twisted.protocol.command import Command, KeyedCommand, Rejection, Run, wrap_in_array
+from paxos_twisted.protocol.command import UNCERTAIN, Command, KeyedCommand, Rejection, Run, wrap_in_array
 
 WireClientId = Annotated[ClientId, Meta(ge=0)]
 SubscriptionId = Annotated[int, Meta(ge=0)]
@@ -66,12 +66,14 @@ class NoLeader(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False):
 class OutcomeUnknown(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
     """A reply sent when a node abandons a request that it may have proposed, for example after losing leadership.
 
-    The request may or may not be applied. The client should retry it with the same `seq`.
+    The request may or may not be applied. The client should retry it with the same `seq`, unless `is_final` is set.
     """
 
     client: WireClientId
     seq: int
     text: str
+    is_final: bool = False
+    """Whether a retry would get the same reply, because the command failed in a way that may differ between nodes."""
 
 
 class ProtocolError(msgspec.Struct, array_like=True, tag=7, frozen=True, gc=False):
@@ -273,6 +275,10 @@ def make_rejection_reply(client: ClientId, seq: int, rejection: Rejection) -> Re
 def make_reply(command: Command[Any], result: Any) -> Reply:
     """Build the reply for a result returned by `ReplicatedState.apply`."""
     client, seq = command.client, command.seq
-    if type(result) is Rejection:
-        return make_rejection_reply(client, seq, result)
-    return OpReply(client, seq, result)
+    if type(result) is not Rejection:
+        return OpReply(client, seq, result)
+    if result.reason == UNCERTAIN:
+        cause = result.detail or "an exception"
+        text = f"the application raised {cause}, which need not happen on every node (the node's log has the traceback)"
+        return OutcomeUnknown(client, seq, text, is_final=True)
+    return make_rejection_reply(client, seq, result)

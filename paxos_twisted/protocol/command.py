@@ -1,7 +1,7 @@
 """Log commands, and helpers that handle runs of commands without re-encoding them."""
 
 from contextlib import suppress
-from typing import Annotated, Any, ClassVar, Literal
+from typing import Annotated, Any, ClassVar, Final, Literal
 
 import msgspec
 from msgspec import Meta
@@ -293,11 +293,15 @@ def slice_run(body: Run, count: int, start: int, length: int) -> Run:
     return b"".join(split_run(body, count)[start : start + length])
 
 
+UNCERTAIN: Final = "uncertain"
+"""The reason of a `Rejection` for a command that has failed here, but which another replica may have applied."""
+
+
 class Rejection(msgspec.Struct, frozen=True, gc=False):
     """The deterministic outcome of a command that the state machine did not apply or rolled back."""
 
     reason: str
-    """Error code: a key of `paxos_twisted.protocol.client.REJECTION_MESSAGES`."""
+    """Error code: a key of `paxos_twisted.protocol.client.REJECTION_MESSAGES`, or `UNCERTAIN`."""
     permissions: tuple[str, ...] = ()
     """The permissions that the user lacks, if the reason is "forbidden"."""
     detail: str = ""

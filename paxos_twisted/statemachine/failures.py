@@ -6,6 +6,9 @@ from typing import Final, Self
 
 import msgspec
 
+from paxos_twisted.common.limits import QUERY_SECONDS_MAX
+from paxos_twisted.statemachine.rules import Rules
+
 _FRAMES_MAX: Final = 50
 """The number of innermost frames in a logged traceback. That of a runaway recursion has a thousand."""
 
@@ -33,8 +36,25 @@ _HOST_ERRORS: Final = frozenset(
 """The errors that report the condition of a host, as opposed to a bad argument."""
 
 
+class Rejected(Exception):  # noqa: N818 - `DeclinedError` is its counterpart in the client
+    """Raise this to decline a request. Its writes are undone, and the caller gets a `DeclinedError`.
+
+    Args:
+        reason: A short error code for programs, such as "taken".
+        text: A message for people. The default is `reason`.
+    """
+
+    def __init__(self, reason: str, text: str = "") -> None:
+        super().__init__(text or reason)
+        self.reason = reason
+
+
 class LimitError(ValueError):
     """A method has exceeded one of its limits. Unlike that of other exceptions, the message is shown to the caller."""
+
+
+QUERY_TIMEOUT_REASON: Final = "too-slow"
+QUERY_TIMEOUT_TEXT: Final = f"the query exceeded the time limit of {QUERY_SECONDS_MAX} s"
 
 
 class QueryTimeoutError(LimitError):
@@ -61,20 +81,30 @@ class ApplicationFailed(msgspec.Struct, frozen=True, tag=True):
         return cls(phase, format_failure(error, context), type(error).__name__)
 
 
-def reraise_if_nondeterministic(error: Exception) -> None:
-    """Re-raise the exception of a command if it may occur on only some replicas.
+def reraise_if_local(error: Exception, rules: Rules) -> None:
+    """Re-raise the exception of a command if it reports the condition of this host.
 
-    That stops the node, which would otherwise reject a command that the others apply. Any other exception must not stop
-    it, because the same command would then stop every node, also after a restart. That includes most uses of `OSError`:
-    `datetime.fromtimestamp` raises one for a large number, and `ZoneInfo` for a long name.
-
-    A `RecursionError` depends on the Python version and on the depth of the node's own stack. `DepthLimit` forestalls
-    it where it can.
+    That stops the node without a reply, because it would otherwise reject a command that the others apply. Any other
+    exception must not stop it, because the same command would then stop every node, also after a restart. That includes
+    most uses of `OSError`: `datetime.fromtimestamp` raises one for a large number, and `ZoneInfo` for a long name.
     """
-    if isinstance(error, MemoryError | RecursionError):
+    if (
+        isinstance(error, MemoryError)
+        or (isinstance(error, OSError) and type(error.errno) is int and error.errno in _HOST_ERRORS)
+        or (isinstance(error, ImportError) and rules.distrusts_host)
+        or (isinstance(error, RecursionError) and not rules.has_stack_budget)
+    ):
         raise error
-    if isinstance(error, OSError) and type(error.errno) is int and error.errno in _HOST_ERRORS:
-        raise error
+
+
+def may_differ_elsewhere(error: Exception, rules: Rules) -> bool:
+    """Return whether another replica may have applied a command that has failed here, although this node continues.
+
+    Replicas have the same stack budget, but another processor or build of Python fits a little more into it. An
+    `OSError` may concern a file that only some hosts have. The comparison of states stops a node that does differ.
+    """
+    is_from_system = isinstance(error, SystemError) or (isinstance(error, OSError) and type(error.errno) is int)
+    return isinstance(error, RecursionError) or (is_from_system and rules.distrusts_host)
 
 
 def describe_for_caller(error: Exception) -> str:

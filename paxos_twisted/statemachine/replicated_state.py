@@ -2,6 +2,8 @@
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Annotated, Any, Final, cast
 from weakref import WeakSet
 from zlib import crc32
@@ -15,6 +17,7 @@ from paxos_twisted.common.limits import LIMITS, SNAPSHOT_CHUNK_BYTES_MAX, Limits
 from paxos_twisted.common.types import NO_SLOT, Slot
 from paxos_twisted.protocol.command import (
     CLIENT_ID_MAX,
+    UNCERTAIN,
     ApplicationVersion,
     Barrier,
     Command,
@@ -29,13 +32,19 @@ from paxos_twisted.protocol.command import (
     wrap_in_array,
 )
 from paxos_twisted.statemachine.applications.adapter import ApplicationAdapter, FireTimer
+from paxos_twisted.statemachine.applications.fingerprint import is_custom
 from paxos_twisted.statemachine.applications.versions import get_installed_versions
 from paxos_twisted.statemachine.clients.idempotency import IdempotencyStore, compute_fingerprint
 from paxos_twisted.statemachine.clients.permissions import PermissionFilter
 from paxos_twisted.statemachine.clients.quotas import QuotaTracker
 from paxos_twisted.statemachine.clients.sessions import CACHED_REJECTIONS, RejectionCode, SessionManager
 from paxos_twisted.statemachine.effects import ChecksumBase, ReplayMismatchError, checksum_effects
-from paxos_twisted.statemachine.failures import ApplicationFailed, describe_for_caller, reraise_if_nondeterministic
+from paxos_twisted.statemachine.failures import (
+    ApplicationFailed,
+    describe_for_caller,
+    may_differ_elsewhere,
+    reraise_if_local,
+)
 from paxos_twisted.statemachine.optional import (
     ChecksUsers,
     HasExactQuota,
@@ -48,6 +57,11 @@ from paxos_twisted.statemachine.optional import (
 )
 from paxos_twisted.statemachine.rules import get_rules
 from paxos_twisted.statemachine.settings import ReplicatedSettings
+from paxos_twisted.statemachine.stack_budget import (
+    SmallBudgetExceededError,
+    attempt_with_small_budget,
+    run_with_full_budget,
+)
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.tables.scope import UNREGISTERED, UNRESTRICTED
 from paxos_twisted.statemachine.tables.table import EncodedRows, ShardedTable, Table, UndoEntry, roll_back
@@ -222,6 +236,8 @@ class ReplicatedState:
         self._timestamped = application if isinstance(application, Timestamped) else None
         self._metered = application if isinstance(application, Metered) else None
         self._has_exact_quota = isinstance(application, HasExactQuota)
+        # An `Application` applies the budget itself, because it handles the failures of its timers.
+        self._needs_budget = is_custom(type(application)) and not isinstance(application, ApplicationAdapter)
         self._permissions = PermissionFilter(application, self.users)
         if isinstance(application, ChecksUsers):
             application.attach_users(self.users)
@@ -345,8 +361,7 @@ class ReplicatedState:
         resend the read, and stop the next node too.
         """
         if self._undo_log:  # Otherwise, a rebuild could reorder an index on this replica alone.
-            roll_back(self._undo_log)
-            self._rebuild_indexes()
+            self._undo()
         self.failures.append(ApplicationFailed.from_exception("read", error, op))
         return Rejection("failed", detail=describe_for_caller(error))
 
@@ -410,6 +425,8 @@ class ReplicatedState:
                 result = self._permissions.annotate_rejection(command, CACHED_REJECTIONS[cached])
             elif is_write:
                 result = self._handle_failed_command(command, error)
+                if result.reason == UNCERTAIN:
+                    cached = RejectionCode.UNCERTAIN.value
             else:
                 result = self._handle_failed_read(op, error)
         if is_write:
@@ -464,7 +481,21 @@ class ReplicatedState:
         """Return the function that executes operations. It is valid until the quota status or the users change."""
         if self.is_full or self.users.has_users or self._has_exact_quota:
             return self._execute_if_allowed
-        return self.application.apply
+        return self._apply_op
+
+    @property
+    def _apply_op(self) -> Callable[[Any, int], Any]:
+        return self._apply_with_budget if self._needs_budget else self.application.apply
+
+    def _apply_with_budget(self, op: Any, client: int) -> Any:
+        """Apply an operation of a user's own `StateMachine`. See `stack_budget`."""
+        apply = partial(self.application.apply, op, client)
+        if type(op) in self.application.read_types or not get_rules(self.application.format).has_stack_budget:
+            return apply()
+        with suppress(SmallBudgetExceededError):
+            return attempt_with_small_budget(apply)
+        self._undo()
+        return run_with_full_budget(apply)
 
     def _execute_if_allowed(self, op: Any, client: int) -> Any:
         user_id = extract_user_id(client)
@@ -474,7 +505,7 @@ class ReplicatedState:
             raise _QuotaExceededError
         if type(op) is FireTimer and get_rules(self.application.format).charges_timers:
             return self._fire_timer(op)
-        result = self.application.apply(op, client)
+        result = self._apply_op(op, client)
         if self._undo_log and type(op) not in self.application.read_types:  # A read's writes are rolled back.
             self.quotas.record_writes(user_id, self._undo_log)
         return self._permissions.redact(user_id, op, result) if user_id else result
@@ -507,7 +538,7 @@ class ReplicatedState:
             raise _KeysFullError
         if self._is_over_quota(user_id) and self.application.would_grow_state(op):
             raise _QuotaExceededError
-        result = self.application.apply(op, command.client)
+        result = self._apply_op(op, command.client)
         # Everything that can raise comes first, because a rollback covers only the application's tables.
         encoded = _encode(result if self._retain_result is None else self._retain_result(result))
         redacted = self._permissions.redact(user_id, op, result)
@@ -550,18 +581,24 @@ class ReplicatedState:
         try:
             return self.application.size()
         except Exception as error:
-            reraise_if_nondeterministic(error)
+            reraise_if_local(error, get_rules(self.application.format))
             if not self.failures:
                 self.failures.append(ApplicationFailed.from_exception("apply", error, "computing the state size"))
             return None
 
     def _handle_failed_command(self, command: Command[Any], error: Exception) -> Rejection:
         """Roll back a command that has raised an exception, and report it."""
-        reraise_if_nondeterministic(error)
+        rules = get_rules(self.application.format)
+        reraise_if_local(error, rules)
+        self._undo()
+        self.failures.append(ApplicationFailed.from_exception("apply", error, command))
+        return Rejection(
+            UNCERTAIN if may_differ_elsewhere(error, rules) else "failed", detail=describe_for_caller(error)
+        )
+
+    def _undo(self) -> None:
         roll_back(self._undo_log)
         self._rebuild_indexes()
-        self.failures.append(ApplicationFailed.from_exception("apply", error, command))
-        return Rejection("failed", detail=describe_for_caller(error))
 
     def _rebuild_indexes(self) -> None:
         """Rebuild the application's indexes. If they are tables, those writes must not count as an operation's."""

@@ -1,7 +1,7 @@
 """Topics: replicated, bounded lists of events to which clients can subscribe."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Final, overload
+from typing import Any, Final, TypeForm
 
 import msgspec
 
@@ -10,7 +10,7 @@ from paxos_twisted.statemachine.failures import LimitError
 from paxos_twisted.statemachine.tables.row_validation import InvalidRow, are_valid_counters
 from paxos_twisted.statemachine.tables.scope import constructing, register
 from paxos_twisted.statemachine.tables.table import Table
-from paxos_twisted.statemachine.tables.table_schema import check_row_types, make_normalizer, make_strict_normalizer
+from paxos_twisted.statemachine.tables.table_schema import describe_method, get_row_type
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -33,7 +33,7 @@ class Topics[Event]:
     def __init__(
         self,
         name: str,
-        event_type: type[Event],
+        event_type: TypeForm[Event],
         *,
         keep: int = 1000,
         permissions: str | Sequence[str] = ALL_PERMISSIONS,
@@ -41,14 +41,12 @@ class Topics[Event]:
     ) -> None:
         if type(keep) is not int or keep < 1:
             raise TypeError(f"topic {name!r} must keep at least one event, got {keep!r}")
-        check_row_types(name, str, event_type)
+        self.value_type = get_row_type(f"topic {name!r}", event_type, "event")
         self.prefix = f"{name}/" if prefix is None else prefix
         self.keep = keep
         self.permissions = (permissions,) if isinstance(permissions, str) else tuple(permissions)
-        self.decode_event: Callable[[Any], Event] = msgspec.msgpack.Decoder(event_type).decode
+        self._decode = msgspec.msgpack.Decoder(self.value_type.wire_type).decode
         self.event_type = event_type
-        self.normalize = make_normalizer(event_type)
-        self.normalize_strictly = make_strict_normalizer(event_type)
         self.on_publish: Callable[[str], object] = lambda topic: None
         with constructing(None):  # The family is registered as a whole.
             self.events: Table[tuple[str, int], Event] = Table(name, tuple[str, int], event_type, validate=False)
@@ -57,6 +55,32 @@ class Topics[Event]:
             self.horizon = Table(f"{name}.horizon", int, int, shared=True, validate=False)
             """The first position of a new topic."""
         self.events.scope = self.ranges.scope = self.horizon.scope = register(self)
+        self.events.set_encoding(self.value_type)
+
+    def decode_event(self, encoded: Any) -> Event:
+        """Decode an event for a subscriber.
+
+        :meta private:
+        """
+        return self.value_type.unpack(self._decode(encoded))  # type: ignore[no-any-return]
+
+    def validate(self, topic: str, event: Event) -> tuple[Event, int]:
+        """Return an event as a snapshot would restore it, and its size.
+
+        :meta private:
+        """
+        scope = self.events.scope
+        value_type = self.value_type
+        try:
+            if scope.rules.keeps_classes or not value_type.is_native:  # Only the declared classes have stand-ins.
+                value_type.check(event)
+            normalize = value_type.normalize_strictly if scope.rules.stores_values_exactly else value_type.normalize
+            stored, size = normalize(value_type.pack(event))
+        except (msgspec.ValidationError, OverflowError, TypeError) as error:
+            is_explained = scope.rules.keeps_classes and not isinstance(error, TypeError)
+            problem = value_type.explain(event) if is_explained else error
+            raise TypeError(f"invalid event for topic {topic!r}{describe_method(scope)}: {problem}") from None
+        return value_type.unpack_for_storage(stored), size
 
     def __getitem__(self, name: str) -> Topic[Event]:
         topic: Topic[Event] = object.__new__(Topic)
@@ -105,16 +129,13 @@ class Topic[Event]:
 
     __slots__ = ("family", "name")
 
-    @overload
     def __init__(
-        self, name: str, event_type: type[Event], *, keep: int = ..., permissions: str | Sequence[str] = ...
-    ) -> None: ...
-    @overload
-    def __init__(
-        self, name: str, event_type: Any, *, keep: int = ..., permissions: str | Sequence[str] = ...
-    ) -> None: ...
-    def __init__(
-        self, name: str, event_type: Any, *, keep: int = 1000, permissions: str | Sequence[str] = ALL_PERMISSIONS
+        self,
+        name: str,
+        event_type: TypeForm[Event],
+        *,
+        keep: int = 1000,
+        permissions: str | Sequence[str] = ALL_PERMISSIONS,
     ) -> None:
         self.name = name
         with constructing(None):  # Clients subscribe to this topic, not to its family.
@@ -141,17 +162,13 @@ class Topic[Event]:
             Its position.
 
         Raises:
-            TypeError: The event does not match the topic's type, or would lose a field.
+            TypeError: The event, or a part of it, has another class than the declared one.
             ValueError: The event is too large, or the topic's name has more than 64 characters.
         """
         family = self.family
         name = self.name
-        try:
-            name.encode()
-            is_strict = family.events.scope.rules.stores_values_exactly
-            event, size = (family.normalize_strictly if is_strict else family.normalize)(event)
-        except (msgspec.ValidationError, OverflowError, TypeError) as error:
-            raise TypeError(f"invalid event for topic {name!r}: {error}") from None
+        name.encode()
+        event, size = family.validate(name, event)
         if size > EVENT_BYTES_MAX or len(name) > TOPIC_CHARACTERS_MAX:
             raise LimitError(
                 f"cannot publish {size} bytes to {name!r}: the limits are {EVENT_BYTES_MAX} bytes for an event "

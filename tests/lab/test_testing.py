@@ -9,7 +9,7 @@ import pytest
 from paxos_twisted.api import Application, Rejected, Table, Topic, command, query
 from paxos_twisted.apps.registry import APPLICATIONS, find_application
 from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted_client import OutcomeUnknownError, RejectedError, UnavailableError
+from paxos_twisted_client import DeclinedError, OutcomeUnknownError, RejectedError, UnavailableError
 from paxos_twisted_lab import testing
 from paxos_twisted_lab.simulator.checks.invariants import InvariantError
 
@@ -75,13 +75,13 @@ def test_users_and_permissions() -> None:
         assert next(cluster.connect("bob", ("listen rung",)).subscribe("rung"))[0] == 0
 
 
-def test_rejection_has_the_application_s_reason_and_no_special_type() -> None:
+def test_rejection_has_the_application_s_reason_and_its_own_type() -> None:
     with testing.cluster(Alarms) as cluster:
         client = cluster.connect().with_options(idempotency_key="once")
         assert client.call(Alarms.arm, 1, 5) == client.call(Alarms.arm, 1, 5)
         with pytest.raises(RejectedError) as caught:
             cluster.call(Alarms.arm, 1, 5)
-        assert (type(caught.value), caught.value.reason) == (RejectedError, "timeout")
+        assert (type(caught.value), caught.value.reason) == (DeclinedError, "timeout")
 
 
 @pytest.mark.parametrize("timeout_s", [2, 25])
@@ -98,9 +98,7 @@ def test_wrong_calls_are_refused_by_the_client() -> None:
     with testing.cluster(Alarms) as cluster:
         with pytest.raises(TypeError, match="only a timer"):
             cluster.call(Alarms.ring, 1, 0)
-        with pytest.raises(
-            TypeError, match=r"invalid arguments for Alarms.owner: Expected `int`, got `str` - at `number`"
-        ):
+        with pytest.raises(TypeError, match=r"invalid arguments for Alarms.owner: `number` is str, but must be int"):
             cluster.call(Alarms.owner, "one")
         with pytest.raises(ValueError, match="its topics are: rung"):
             next(cluster.subscribe("rang"))

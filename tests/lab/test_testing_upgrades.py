@@ -16,6 +16,7 @@ from paxos_twisted.apps.registry import load_class
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.protocol.command import ApplicationVersion
 from paxos_twisted.statemachine.applications.versions import get_installed_versions
+from paxos_twisted.statemachine.rules import STRICT_FORMAT
 from paxos_twisted_client import CompactedError, OutcomeUnknownError, RejectedError
 from paxos_twisted_lab import testing
 from paxos_twisted_lab.simulator.checks.invariants import InvariantError
@@ -159,8 +160,10 @@ def test_new_version_adds_an_enum_member(load: Load) -> None:
 
 def test_earlier_version_cannot_store_the_value_of_an_added_member(load: Load) -> None:
     new = load(WITH_EQUITY)
-    assert Replica(new.Ledger).call(new.Ledger.store_value, 3) == FAILED
-    assert Replica(new.LedgerV2).call(new.Ledger.store_value, 3) is None
+    for cls, result in (new.Ledger, FAILED), (new.LedgerV2, None):
+        replica = Replica(cls)
+        replica.state.application.format = STRICT_FORMAT  # Later formats accept only the member itself.
+        assert replica.call(new.Ledger.store_value, 3) == result
 
 
 def test_node_rejects_only_the_call_with_a_member_that_it_lacks(load: Load) -> None:

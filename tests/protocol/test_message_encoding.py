@@ -105,7 +105,7 @@ GOLDEN = [
         id="Redirect",
     ),
     pytest.param(NoLeader(7, 3, 50, "t"), Reply, "95 05 07 03 32 a174", id="NoLeader"),  # type: ignore[arg-type]
-    pytest.param(OutcomeUnknown(7, 3, "t"), Reply, "94 06 07 03 a174", id="OutcomeUnknown"),  # type: ignore[arg-type]
+    pytest.param(OutcomeUnknown(7, 3, "t"), Reply, "95 06 07 03 a174 c2", id="OutcomeUnknown"),  # type: ignore[arg-type]
     pytest.param(ProtocolError("t"), Reply | ProtocolError, "92 07 a174", id="ProtocolError"),
     pytest.param(
         ReadRequestBatch(-1, (ReadRequest(7, 3, Get("a")),)),  # type: ignore[arg-type]

@@ -260,7 +260,8 @@ class SubscriptionManager:
         first, events = (max(position, 0), []) if topic is None else topic.read(position, EVENTS_PER_FRAME_MAX)
         oldest_retained = 0 if topic is None else topic.positions.start
         horizon = 0 if topic is None else max(topic.family.horizon.values(), default=0)
-        encoded = self._encode(Events(name, first, oldest_retained, tuple(events), 0, horizon))
+        packed = () if topic is None else tuple(map(topic.family.value_type.pack, events))
+        encoded = self._encode(Events(name, first, oldest_retained, packed, 0, horizon))
         after_id = self._encode(horizon)
         return _Frame(first, len(events), encoded.removesuffix(self._encode(0) + after_id), after_id)
 

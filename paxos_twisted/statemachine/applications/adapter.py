@@ -4,15 +4,15 @@ An application is ordinary Python, so it will have mistakes. Four rules keep the
 
 1. A method can change only the tables and topics that `__init__` has created (`attributes`, `scope`).
 2. If a command raises an exception, its effects are undone on every replica. A query has none.
-3. What is stored or sent has exactly its declared type (`table_schema`), on which both sides agree (`shapes`).
-4. A method runs in the same environment on every replica (`guard`).
+3. What is stored or sent has exactly its declared type (`values`), on which both sides agree (`shapes`).
+4. A method runs in the same environment on every replica (`guard`), which includes the stack (`stack_budget`).
 
 `rules` says which of this applies to the logs of an older format.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import cached_property, reduce
+from functools import cached_property, partial, reduce
 from itertools import islice
 from operator import or_
 from typing import Any, ClassVar, Final, NamedTuple
@@ -30,7 +30,6 @@ from paxos_twisted.statemachine.applications.application import (
     MethodOptions,
     MetricsProvider,
     QuotaPolicy,
-    Rejected,
     remove_savepoint,
 )
 from paxos_twisted.statemachine.applications.attributes import (
@@ -58,10 +57,12 @@ from paxos_twisted.statemachine.applications.methods import (
 from paxos_twisted.statemachine.applications.permission_templates import PermissionTemplate
 from paxos_twisted.statemachine.enums import HiddenMembers, find_later_members
 from paxos_twisted.statemachine.failures import (
+    QUERY_TIMEOUT_REASON,
     ApplicationFailed,
     LimitError,
     QueryTimeoutError,
-    reraise_if_nondeterministic,
+    Rejected,
+    reraise_if_local,
 )
 from paxos_twisted.statemachine.optional import (
     Derived,
@@ -72,7 +73,7 @@ from paxos_twisted.statemachine.optional import (
     Upgradable,
     UsesLocalClock,
 )
-from paxos_twisted.statemachine.rules import get_rules
+from paxos_twisted.statemachine.rules import LENIENT_RULES, get_rules
 from paxos_twisted.statemachine.state_machine import Footprint, StateMachine, get_union_members
 from paxos_twisted.statemachine.tables.index import ABSENT, ByteCounter
 from paxos_twisted.statemachine.tables.row_validation import InvalidRow, RowValidator
@@ -86,6 +87,7 @@ from paxos_twisted.statemachine.tables.scope import (
 from paxos_twisted.statemachine.tables.table import Table, UndoEntry, roll_back
 from paxos_twisted.statemachine.topics import Topic, TopicDirectory, Topics
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS, extract_user_id
+from paxos_twisted.statemachine.values.parts import walk
 
 COST_UNITS_PER_S: Final = 100_000
 
@@ -121,12 +123,20 @@ class _Handler(NamedTuple):
     """The method that handles the operations of one signature."""
 
     signature: Signature
+    newest: Signature
+    """The signature of the method that runs."""
     options: MethodOptions
     defaults: Mapping[str, Any]
     """The values of the parameters that were added after this signature."""
     permissions: tuple[PermissionTemplate, ...]
 
     def get_arguments(self, op: Any) -> dict[str, Any]:
+        """Return the arguments for the method."""
+        arguments = self.signature.get_arguments(op)
+        return {**self.defaults, **arguments} if self.defaults else arguments
+
+    def get_raw_arguments(self, op: Any) -> dict[str, Any]:
+        """Return the arguments for keys and permissions. This runs none of the application's code."""
         return {**self.defaults, **asdict(op)} if self.defaults else asdict(op)
 
     def get_keys(self, arguments: Mapping[str, Any]) -> tuple[Any, ...] | None:
@@ -178,6 +188,20 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         self._initial_writes = self._undo_log.copy()  # What those hooks have written.
         self._undo_log.clear()
 
+    def describe_converted_initial_value(self) -> str:
+        """Return how `__init__` uses a value of the wrong class, or "". It runs before the format is known."""
+        if not self.initial_accesses:
+            return ""
+        try:
+            with (
+                constructing(ConstructionScope(LENIENT_RULES._replace(keeps_classes=True))),
+                self._hidden_members.hide(),
+            ):
+                self.definition()
+        except TypeError as error:
+            return str(error)
+        return ""
+
     def _adopt_state(self, created: list[Any]) -> None:
         """Find the application's tables and topics, and check that it has no other state."""
         application = self.application
@@ -206,9 +230,19 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         for table in self._tables:
             table.undo_log = self._undo_log
         self._byte_counters = self._count_bytes()
+        self._extensions = self._find_extensions()
         direct = {id(table) for value in attributes.values() for table in list_tables(value)}
         indirect = [table for table in tables.values() if id(table) not in direct]
         self.indirect_tables = IndirectTables(indirect, attributes, request.scope, request.timers)
+
+    def _find_extensions(self) -> set[type]:
+        """Return the subclasses with which later versions have extended rows or results.
+
+        Inherited methods and old clients know only the base classes, so a result may lose the further fields.
+        """
+        changed = [signature for signatures in self.interface.signatures.values() for signature in signatures[1:]]
+        results = {part.cls for signature in changed for _, part in walk(signature.result.part)}
+        return results.union(*(table.extended_classes for table in self._tables))
 
     def _count_bytes(self) -> list[ByteCounter]:
         """Start measuring the tables, unless the application has its own measure."""
@@ -260,11 +294,19 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         request = self._request
         request.time_ms = self.time_ms
         request.user_id = extract_user_id(client)
-        return self._run(op)
+        if self._guard is None or type(op) in self.read_types:  # A query runs on one replica, so any stack will do.
+            return self._run(op)
+        return self._run_with_budget(partial(self._run, op))
+
+    def _run_with_budget[T](self, function: Callable[[], T]) -> T:
+        if self._guard is None:
+            return function()
+        savepoint = len(self._request.timers.undo_log or ())
+        return self._guard.run_with_budget(function, partial(self._roll_back, savepoint))
 
     def _run(self, op: Any) -> Any:
         """Call the method of an operation within its scope, and undo its writes if it raises `Rejected`."""
-        signature, options, _, _ = handler = self._handlers[type(op)]
+        signature, newest, options, _, _ = handler = self._handlers[type(op)]
         request = self._request
         scope = request.scope
         arguments = handler.get_arguments(op if signature.is_flat else signature.copy_op(op))
@@ -278,8 +320,9 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
             finally:
                 scope.leave()
             bytes_max = NATIVE_COMMAND_BYTES_MAX if options.is_query else RESULT_BYTES_MAX
-            is_strict = scope.rules.stores_values_exactly
-            result = None if options.is_internal else signature.make_result(value, method, bytes_max, is_strict)
+            if not options.is_internal and (scope.rules.keeps_classes or not newest.result.is_native):
+                newest.check_result(value, method, self._extensions)
+            result = None if options.is_internal else signature.make_result(value, method, bytes_max, scope.rules)
         except Rejected as error:
             # A query runs on one replica. A rebuild there could reorder a dictionary that later commands iterate over.
             if not options.is_query and (request.timers.undo_log or self._may_have_changed_indexes()):
@@ -312,10 +355,10 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
 
     def _call_query(self, name: str, arguments: Mapping[str, Any]) -> Any:
         timer = QueryTimer(self.local_clock)
-        self._request.scope.limit_time(timer)
         try:
             try:
-                return self._call_guarded(name, self._methods[name], arguments, is_query=True)
+                with self._request.scope.limit(timer):
+                    return self._call_guarded(name, self._methods[name], arguments, is_query=True)
             finally:
                 self.extra_cost += int(timer.elapsed_s * COST_UNITS_PER_S)  # Other work comes before the next query.
                 if timer.has_expired:  # The query may have caught the error, and returned a partial result.
@@ -323,7 +366,7 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         except QueryTimeoutError as error:
             self.on_failure(ApplicationFailed.from_exception("read", error, name))
             # An ordinary rejection is final for every client. One that does not know a new code would retry.
-            raise Rejected("too-slow", str(error)) from None
+            raise Rejected(QUERY_TIMEOUT_REASON, str(error)) from None
 
     def _call_guarded(
         self, name: str, method: Callable[..., Any], arguments: Mapping[str, Any], *, is_query: bool
@@ -339,14 +382,17 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
             return function(*args, **kwargs)
         undo_log = self._request.timers.undo_log
         assert undo_log is not None
+        if scope.allowance is not None:  # The rollback needs some stack too.
+            scope.allowance.check()
         savepoint = len(undo_log)
         try:
             return function(*args, **kwargs)
         except Exception as error:
-            reraise_if_nondeterministic(error)
+            if not scope.rules.has_stack_budget:
+                reraise_if_local(error, scope.rules)
             if len(undo_log) > savepoint or self._may_have_changed_indexes():
-                self._roll_back(savepoint)
                 self._is_rebuild_due = True
+                self._roll_back(savepoint)
             raise
 
     def fire_timer(self, op: FireTimer, *, is_over_quota: bool) -> TimerFired:
@@ -367,14 +413,14 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         try:
             call = self._decode_timer(op.call)
             may_grow = is_over_quota and self.would_grow_state(call)
-            result = self._run(call)
+            result = self._run_with_budget(partial(self._run, call))
             if not isinstance(result, Declined):
                 if may_grow:
                     self._check_for_endless_growth()
                 return TimerFired()
             self.on_failure(ApplicationFailed("timer", f"{self.describe(op)}: {result.text}", "Rejected"))
         except Exception as error:
-            reraise_if_nondeterministic(error)
+            reraise_if_local(error, self._request.scope.rules)
             self._roll_back()
             self.on_failure(ApplicationFailed.from_exception("timer", error, self.describe(op)))
         request.timers.pop(timer, None)
@@ -421,14 +467,14 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         handler = self._handlers[signature.op_type]
         if not handler.options.is_internal:
             raise TypeError(f"a timer cannot run {signature.name}; mark it with @command(internal=True)")
-        op = signature.make_op(args, kwargs, is_strict=scope.rules.stores_values_exactly)
+        op = signature.make_op(args, kwargs, scope.rules)
         arguments = handler.get_arguments(op)
         for older in reversed(self.interface.signatures[signature.name]):  # Encode it the same way in every version.
             added = self._handlers[older.op_type].defaults
             if all(arguments[name] == default for name, default in added.items()):
                 with suppress(TypeError):
                     kept = {name: value for name, value in arguments.items() if name not in added}
-                    op = older.make_op((), kept, is_strict=scope.rules.stores_values_exactly)
+                    op = older.make_op((), kept, scope.rules)
         if scope.keys is not None:  # All commands that can change a timer must conflict.
             keys = handler.get_keys(arguments)
             if not keys or keys[0] not in scope.keys:
@@ -526,14 +572,17 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         """Run the hooks of the versions after `previous_version`. If one fails, undo them all and describe why."""
         try:
             for hook in list_upgrade_hooks(self.definition, previous_version):
-                with self._observing("on_upgrade", may_write=True):
-                    self._call_guarded("on_upgrade", hook.__get__(self.application), {}, is_query=False)
+                self._run_with_budget(partial(self._run_upgrade_hook, hook))
                 self.rebuild_indexes()
         except Exception as error:
-            reraise_if_nondeterministic(error)
+            reraise_if_local(error, self._request.scope.rules)
             self._roll_back()
             return ApplicationFailed.from_exception("upgrade", error, f"version {self.version}")
         return None
+
+    def _run_upgrade_hook(self, hook: Callable[..., Any]) -> None:
+        with self._observing("on_upgrade", may_write=True):
+            self._call_guarded("on_upgrade", hook.__get__(self.application), {}, is_query=False)
 
     def on_recovery(self, time_ms: int) -> None:
         request = self._request
@@ -592,7 +641,7 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         if type(op) is FireTimer:
             return (ALL_PERMISSIONS,)
         handler = self._handlers[type(op)]
-        arguments = handler.get_arguments(op)
+        arguments = handler.get_raw_arguments(op)
         is_escaped = self._request.scope.rules.separates_permissions
         return [permission.format(arguments, is_escaped) for permission in handler.permissions]
 
@@ -602,7 +651,8 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
             return cost
         signature = self._handlers[type(op)].signature
         try:
-            return min(max(int(cost(op if signature.is_flat else signature.copy_op(op))), 1), COST_MAX)  # type: ignore[operator]
+            call = op if signature.is_flat else signature.op_type(**signature.get_arguments(signature.copy_op(op)))
+            return min(max(int(cost(call)), 1), COST_MAX)  # type: ignore[operator]
         except Exception as error:
             self.on_failure(ApplicationFailed.from_exception("propose", error, op))
             return 1
@@ -610,7 +660,7 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
     def footprint(self, op: Any) -> Footprint:
         call = self._decode_timer(op.call) if type(op) is FireTimer else op
         handler = self._handlers[type(call)]
-        keys = handler.get_keys(handler.get_arguments(call))
+        keys = handler.get_keys(handler.get_raw_arguments(call))
         if handler.signature.has_uuids and keys:  # Engines know only integers and strings.
             keys = tuple(str(key) if type(key) is UUID else key for key in keys)
         return Footprint(keys or (), writes=not handler.options.is_query, everything=not keys)
@@ -621,10 +671,13 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
     def would_grow_state(self, op: Any) -> bool:
         if not (self.may_grow_state(op) and isinstance(self.application, QuotaPolicy)):
             return self.may_grow_state(op)
+        return self._run_with_budget(partial(self._ask_quota_policy, self.application, op))
+
+    def _ask_quota_policy(self, policy: QuotaPolicy, op: Any) -> bool:
         handler = self._handlers[type(op)]
         arguments = handler.get_arguments(handler.signature.copy_op(op))
         with self._observing("would_grow_state", handler.get_keys(arguments)):
-            return self.application.would_grow_state(handler.signature.name, arguments)
+            return policy.would_grow_state(handler.signature.name, arguments)
 
     def size(self) -> int:
         with self._observing("measure_content"):
@@ -654,6 +707,7 @@ def get_state_machine_class(cls: type[Application] | type[StateMachine]) -> type
     handlers = [
         _Handler(
             signature,
+            signatures[-1],
             interface.options[name],
             _find_added_defaults(signature, signatures[-1]),
             tuple(map(PermissionTemplate, interface.options[name].permissions)),

@@ -60,19 +60,6 @@ def replace[Row](row: Row, /, **changes: Any) -> Row:
     return dataclasses.replace(row, **changes)  # type: ignore[type-var]
 
 
-class Rejected(Exception):  # noqa: N818 - `RejectedError` is its counterpart in the client
-    """Raise this to decline a request. Its writes are undone, and the caller gets a `RejectedError`.
-
-    Args:
-        reason: A short error code for programs, such as "taken".
-        text: A message for people. The default is `reason`.
-    """
-
-    def __init__(self, reason: str, text: str = "") -> None:
-        super().__init__(text or reason)
-        self.reason = reason
-
-
 class Savepoints(Protocol):
     """The runner of commands that another command calls."""
 

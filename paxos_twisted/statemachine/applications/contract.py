@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterable, Iterator
 from enum import Enum
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 import msgspec
@@ -11,10 +11,11 @@ from msgspec import inspect
 from paxos_twisted.protocol.schema import Schema, compute_digest, find_mismatch
 from paxos_twisted.statemachine.applications.methods import Interface, Signature
 from paxos_twisted.statemachine.applications.permission_templates import PermissionTemplate, escape_braces
-from paxos_twisted.statemachine.tables.shapes import describe_type, find_excess, find_member
+from paxos_twisted.statemachine.stack_budget import SmallBudgetExceededError, attempt_with_small_budget
 from paxos_twisted.statemachine.tables.table import Table
-from paxos_twisted.statemachine.tables.table_schema import decode_untyped
 from paxos_twisted.statemachine.topics import TopicDirectory
+from paxos_twisted.statemachine.values.normalizers import decode_untyped
+from paxos_twisted.statemachine.values.shapes import describe_type, find_excess, find_member
 
 
 class _Tagged(msgspec.Struct, array_like=True):
@@ -54,9 +55,9 @@ class Contract:
     @cached_property
     def public_schema(self) -> Schema:
         """The shapes of everything that clients send or receive."""
-        types = {f"topic {name}": family.event_type for name, family in self._families.items()}
+        types = {f"topic {name}": family.value_type.wire_type for name, family in self._families.items()}
         for tag, signature in self._public.items():
-            types |= {f"arguments of {tag}": signature.op_type, f"result of {tag}": signature.result_type}
+            types |= {f"arguments of {tag}": signature.op_type, f"result of {tag}": signature.described_result_type}
         return self._describe(types)
 
     @cached_property
@@ -67,7 +68,7 @@ class Contract:
     @cached_property
     def digest(self) -> str:
         """The digest of the shapes of everything that one replica encodes and another one decodes."""
-        types = {f"table {number} {table.name}": table.row_type for number, table in enumerate(self._tables)}
+        types = {f"table {number} {table.name}": table.wire_type for number, table in enumerate(self._tables)}
         types |= {f"arguments of {signature.tag}": signature.op_type for signature in self._internal}
         return compute_digest(self.public_schema | self._describe(types))
 
@@ -105,7 +106,8 @@ class Contract:
         if signature is None:
             return ""
         try:
-            decode(encoded, type=signature.op_type)
+            # A `__post_init__` that only just fits into this stack could overflow that of a node that decodes the log.
+            attempt_with_small_budget(partial(decode, encoded, type=signature.op_type))
             untyped = decode(encoded) if is_json else decode_untyped(encoded)
             info = self._op_infos[tag]
             problem = find_excess(info, untyped) or find_member(info, untyped, self._later_members)
@@ -113,6 +115,8 @@ class Contract:
             problem = signature.explain(error)
         except msgspec.DecodeError:
             raise
+        except SmallBudgetExceededError:
+            problem = "an argument raised RecursionError"
         except Exception as error:  # From a `__post_init__`. msgspec converts only `ValueError` and `TypeError`.
             problem = f"an argument raised {type(error).__name__}"
         return problem and f"invalid arguments for {signature.name}: {problem:.300}"
@@ -128,10 +132,8 @@ class Contract:
 
     def _list_permissions(self) -> Iterator[tuple[PermissionTemplate, list[str]]]:
         """Yield each permission, with the names of the integer arguments that it can refer to."""
-        for tag, signature in self._public.items():
-            info = self._op_infos[tag]
-            assert isinstance(info, inspect.StructType)
-            integers = [field.name for field in info.fields if isinstance(field.type, inspect.IntType)]
+        for signature in self._public.values():
+            integers = [name for name, each in signature.parameters.items() if each.part.cls is int]
             for text in self._interface.options[signature.name].permissions:
                 yield PermissionTemplate(text), integers
         for name, family in self._families.items():

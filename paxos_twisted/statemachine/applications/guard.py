@@ -13,9 +13,17 @@ from functools import cached_property
 from typing import Any, Final
 
 from paxos_twisted.common.caching import cache_by_class
+from paxos_twisted.common.limits import STACK_FRAMES_MAX
 from paxos_twisted.statemachine.applications.attributes import STATE_HINT, Helper
 from paxos_twisted.statemachine.applications.fingerprint import read_code
-from paxos_twisted.statemachine.applications.recursion import PYTHON_FRAMES_MAX, DepthLimit
+from paxos_twisted.statemachine.applications.recursion import DepthLimit
+from paxos_twisted.statemachine.stack_budget import (
+    NODE_FRAMES_MAX,
+    SmallBudgetExceededError,
+    StackReserve,
+    attempt_with_small_budget,
+    run_with_full_budget,
+)
 from paxos_twisted.statemachine.tables.scope import MethodScope, running_scope
 
 DECIMAL_CONTEXT: Final = decimal.Context(
@@ -30,8 +38,8 @@ DECIMAL_CONTEXT: Final = decimal.Context(
 )
 """Python's default context. The actual one belongs to a thread, and any code that has run there may have changed it."""
 
-Environment = tuple[Token[MethodScope | None], decimal.Context, int]
-"""The running scope, the decimal context and Python's recursion limit."""
+Environment = tuple[Token[MethodScope | None], decimal.Context, int | None]
+"""The running scope, the decimal context and Python's recursion limit, unless a stack budget has set that."""
 
 
 class MethodGuard:
@@ -45,6 +53,8 @@ class MethodGuard:
     def __init__(self, definition: type, scope: MethodScope) -> None:
         self.helpers: Sequence[Helper] = ()
         """The mutable objects that hold the application's tables, once they have been found."""
+        self.has_budget = False
+        """Whether the application's code is running within a stack budget."""
         self._definition = definition
         self._scope = scope
 
@@ -60,22 +70,53 @@ class MethodGuard:
             RuntimeError: The method has written to an unregistered table, or has changed a helper object.
             LimitError: A command has recursed too deeply. A query may end in a `RecursionError` instead.
         """
-        is_limited = self._scope.rules.isolates_methods and not is_query and name in self._depth_limit.recursive_names
+        rules = self._scope.rules
+        is_limited = rules.isolates_methods and not is_query and name in self._depth_limit.recursive_names
         outer = self.enter()
         try:
-            value = self._depth_limit.run(method, arguments) if is_limited else method(**arguments)
+            if is_limited:
+                value = self._depth_limit.run(method, arguments, may_catch=rules.has_stack_budget)
+            else:
+                value = method(**arguments)
         finally:
             changed = self.leave(outer)
         if changed:
             raise RuntimeError(f"{name} changed {changed}, which would not be replicated; {STATE_HINT}")
         return value
 
+    def run_with_budget[T](self, function: Callable[[], T], undo: Callable[[], object]) -> T:
+        """Call a function that runs the application's code for a logged command. See `stack_budget`.
+
+        Args:
+            function: The function, which may be called twice.
+            undo: Reverts the effects of the first call.
+        """
+        if self.has_budget or not self._scope.rules.has_stack_budget:
+            return function()
+        self._depth_limit  # noqa: B018 - reading the source must not use up the budget of whichever command is first
+        try:
+            self.has_budget = True
+            return attempt_with_small_budget(function)
+        except SmallBudgetExceededError:
+            pass
+        finally:
+            self.has_budget = False
+        undo()
+        try:
+            self.has_budget = True
+            with self._scope.limit(StackReserve()):
+                return run_with_full_budget(function)
+        finally:
+            self.has_budget = False
+
     def enter(self) -> Environment:
         """Set up the environment for the application's code, and return the one that `leave` must restore."""
-        outer = running_scope.set(self._scope), decimal.getcontext(), sys.getrecursionlimit()
+        recursion_limit = None if self.has_budget else sys.getrecursionlimit()
+        outer = running_scope.set(self._scope), decimal.getcontext(), recursion_limit
         if self._scope.rules.isolates_methods:
             decimal.setcontext(DECIMAL_CONTEXT.copy())
-        sys.setrecursionlimit(PYTHON_FRAMES_MAX)
+        if recursion_limit is not None:
+            sys.setrecursionlimit(NODE_FRAMES_MAX if self._scope.rules.has_stack_budget else STACK_FRAMES_MAX)
         return outer
 
     def leave(self, outer: Environment) -> str:
@@ -83,7 +124,8 @@ class MethodGuard:
         token, decimal_context, recursion_limit = outer
         running_scope.reset(token)
         decimal.setcontext(decimal_context)
-        sys.setrecursionlimit(recursion_limit)
+        if recursion_limit is not None:
+            sys.setrecursionlimit(recursion_limit)
         # Format 8 keeps such a change. Undoing it here would change the results of logged commands.
         if not (self.helpers and self._scope.rules.isolates_methods):
             return ""

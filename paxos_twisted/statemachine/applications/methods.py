@@ -10,11 +10,12 @@ match.
 
 import inspect
 import string
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, get_type_hints
+from collections.abc import Callable, Container, Iterator, Mapping
+from typing import Any, ClassVar, Final, Union, get_type_hints
+from uuid import UUID
 
 import msgspec
-from msgspec import inspect as types
+from msgspec.structs import asdict
 
 from paxos_twisted.common.caching import cache_by_class
 from paxos_twisted.statemachine.applications.application import (
@@ -25,13 +26,12 @@ from paxos_twisted.statemachine.applications.application import (
     remove_savepoint,
 )
 from paxos_twisted.statemachine.failures import LimitError
+from paxos_twisted.statemachine.rules import LATEST_RULES, Rules
 from paxos_twisted.statemachine.state_machine import get_union_members
-from paxos_twisted.statemachine.tables.table_schema import (
-    check_message_type,
-    is_flat,
-    make_normalizer,
-    make_strict_normalizer,
-)
+from paxos_twisted.statemachine.tables.table_schema import is_immutable
+from paxos_twisted.statemachine.values.normalizers import make_normalizer, make_strict_normalizer
+from paxos_twisted.statemachine.values.parts import Entries, Fields, Items, Part, walk
+from paxos_twisted.statemachine.values.value_type import INVALID_VALUE_ERRORS, ValueType, check_default, get_value_type
 
 _RESERVED_NAMES: Final = frozenset((*dir(Application), *Application.__annotations__)) - {"on_upgrade"}
 """The names that a method cannot have. Stored logs may have calls of a command that is named `on_upgrade`."""
@@ -54,11 +54,12 @@ class ReturnValue(Message):
     """Base class for the results of methods that do not return a `Message`."""
 
     value: Any
+    value_type: ClassVar[ValueType]
 
 
 def unwrap_result(result: Any) -> Any:
     """Return what a method returned, given the result of its operation."""
-    return result.value if isinstance(result, ReturnValue) else result
+    return result.value_type.unpack(result.value) if isinstance(result, ReturnValue) else result
 
 
 class Signature:
@@ -83,39 +84,83 @@ class Signature:
         tag = f"{name}.{suffix}".rstrip(".")
         self.tag = tag
         """The name of this signature on the wire, such as "add" or "add.2"."""
-        fields = sorted(self.fields, key=len)  # Required fields must come first.
+        self.parameters = {field[0]: get_value_type(field[1], field[0]) for field in self.fields}
+        """The type of each parameter."""
+        self.result = get_value_type(self.return_type, "result")
+        self._packed_parameters = {name: each for name, each in self.parameters.items() if not each.is_native}
+        fields = sorted(map(self._make_field, self.fields), key=len)  # Required fields must come first.
         namespace = {"__doc__": inspect.getdoc(function)}
         self.op_type: Any = msgspec.defstruct(class_name, fields, bases=(Message,), tag=tag, namespace=namespace)
         self.result_type = self.return_type
         self._wrap: Callable[[Any], Any] | None = None
-        if not all(inspect.isclass(cls) and issubclass(cls, Message) for cls in get_union_members(self.return_type)):
-            value = [("value", self.return_type)]
+        # Up to format 9, a type such as `list[SomeMessage]` is mistaken for a union of messages.
+        self._was_unwrapped = self.result.is_native and all(
+            inspect.isclass(cls) and issubclass(cls, Message) for cls in get_union_members(self.return_type)
+        )
+        is_class_or_union = inspect.isclass(self.return_type) or isinstance(self.return_type, Union)  # type: ignore[arg-type]
+        if not (self._was_unwrapped and is_class_or_union):
             self.result_type = self._wrap = msgspec.defstruct(
-                f"{class_name}Return", value, bases=(ReturnValue,), tag=f"{tag}()"
+                f"{class_name}Return",
+                [("value", self.result.wire_type)],
+                bases=(ReturnValue,),
+                tag=f"{tag}()",
+                namespace={"value_type": self.result},
             )
+        self.described_result_type = self.return_type if self._was_unwrapped else self.result_type
+        """What the schema says about the result. Data directories store the schema's digest, so it cannot change."""
         self._normalize_op = make_normalizer(self.op_type)
         self._normalize_op_strictly = make_strict_normalizer(self.op_type)
         self._normalize_result = make_normalizer(self.result_type)
         self._normalize_result_strictly = make_strict_normalizer(self.result_type, may_narrow=True)
-        check_message_type(self.op_type)
-        check_message_type(self.result_type)
-        self.has_uuids = any(isinstance(_get_item_info(field[1]), types.UUIDType) for field in self.fields)
+        self.has_uuids = any(_get_item_class(each.part) is UUID for each in self.parameters.values())
         """Whether an argument is a `UUID`, or a sequence of them."""
-        self.is_flat = all(is_flat(field[1]) for field in self.fields)
+        self.is_flat = all(_is_flat(each.part) for each in self.parameters.values())
         """Whether the arguments are immutable, and cannot be nested deeper than their annotations."""
 
-    def make_op(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], *, is_strict: bool = True) -> Any:
+    def _make_field(self, field: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Return the name, the wire type and any default of an operation's field."""
+        name, _, *defaults = field
+        value_type = self.parameters[name]
+        for default in defaults:
+            check_default(name, default)
+            if not value_type.is_native:
+                value_type.check(default)
+        return name, value_type.wire_type, *map(value_type.pack, defaults)
+
+    def make_op(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], rules: Rules = LATEST_RULES) -> Any:
         """Build the operation for a call, as a replica would decode it.
 
         Raises:
-            TypeError: The arguments do not match the signature, or `is_strict` is set and one would lose a field.
+            TypeError: The arguments do not match the signature.
         """
         try:
             _, *arguments = self._signature.bind(None, *args, **kwargs).arguments.items()
-            normalize = self._normalize_op_strictly if is_strict else self._normalize_op
-            return normalize(self.op_type(**dict(arguments)))[0]
-        except (TypeError, ValueError, OverflowError, msgspec.ValidationError) as error:
+            for name, value in arguments:
+                if rules.keeps_classes or name in self._packed_parameters:  # Only the declared classes have stand-ins.
+                    self.parameters[name].check(value)
+            return self._normalize_arguments(dict(arguments), rules)
+        except INVALID_VALUE_ERRORS as error:
             raise TypeError(f"invalid arguments for {self._function.__qualname__}: {self.explain(error)}") from None
+
+    def _normalize_arguments(self, arguments: dict[str, Any], rules: Rules) -> Any:
+        packed = {
+            name: each.pack(arguments[name]) for name, each in self._packed_parameters.items() if name in arguments
+        }
+        normalize = self._normalize_op_strictly if rules.stores_values_exactly else self._normalize_op
+        try:
+            return normalize(self.op_type(**arguments | packed))[0]
+        except INVALID_VALUE_ERRORS:
+            for name, value in arguments.items() if rules.keeps_classes else ():
+                if explanation := self.parameters[name].explain(value):
+                    raise TypeError(explanation) from None
+            raise
+
+    def get_arguments(self, op: Any) -> dict[str, Any]:
+        """Return the arguments of an operation by name, with their declared classes."""
+        arguments = asdict(op)
+        for name, value_type in self._packed_parameters.items():
+            arguments[name] = value_type.unpack(arguments[name])
+        return arguments
 
     def explain(self, error: Exception) -> str:
         """Return the message of an error from decoding an operation, with the parameter's name instead of its index."""
@@ -129,20 +174,30 @@ class Signature:
         """Return a deep copy of an operation."""
         return self._normalize_op(op)[0]
 
-    def make_result(self, value: Any, method: Any, bytes_max: int, is_strict: bool) -> Any:
+    def check_result(self, value: Any, method: Any, extensions: Container[type]) -> None:
+        """Raise `TypeError` unless the return value of `method` has the declared classes, or those of `extensions`."""
+        try:
+            self.result.check(value, extensions)
+        except TypeError as error:
+            raise TypeError(f"{locate(method)} returned an invalid {type(value).__name__}: {error}") from None
+
+    def make_result(self, value: Any, method: Any, bytes_max: int, rules: Rules) -> Any:
         """Build the result for the return value of `method`, as a snapshot would restore it.
 
         Raises:
-            TypeError: The value does not match the annotation.
-            LimitError: It is too large, or `is_strict` is set and it is nested too deeply.
+            TypeError: The encoding of the value does not match the annotation.
+            LimitError: It is too large, or nested too deeply.
         """
-        normalize = self._normalize_result_strictly if is_strict else self._normalize_result
+        normalize = self._normalize_result_strictly if rules.stores_values_exactly else self._normalize_result
         try:
-            result, size = normalize(value if self._wrap is None else self._wrap(value))
+            result, size = normalize(value if self._wrap is None else self._wrap(self.result.pack(value)))
         except LimitError:
             raise
-        except (TypeError, ValueError, OverflowError, msgspec.ValidationError) as error:
-            raise TypeError(f"{locate(method)} returned an invalid {type(value).__name__}: {error}") from None
+        except INVALID_VALUE_ERRORS as error:
+            problem = self.result.explain(value) or error
+            raise TypeError(f"{locate(method)} returned an invalid {type(value).__name__}: {problem}") from None
+        if self._was_unwrapped and not rules.keeps_classes:
+            result = unwrap_result(result)
         if size > bytes_max:
             raise LimitError(f"the result of {self.name} has {size} bytes, which exceed the limit of {bytes_max}")
         return result
@@ -288,19 +343,21 @@ def _check_options(signature: Signature, options: MethodOptions) -> None:
         raise TypeError(f"the name {signature.name} belongs to the Application class")
     if not (callable(options.cost) or (type(options.cost) is int and options.cost > 0)):
         raise TypeError(f"the cost must be a positive integer or a function, got {options.cost!r}")
-    annotations = {field[0]: field[1] for field in signature.fields}
     for name in (*options.keys, *_find_placeholders((*options.topics, *options.permissions))):
-        if name not in annotations:
+        if name not in signature.parameters:
             raise TypeError(f"the options refer to {name!r}, which is not a parameter")
     for name in options.keys:
-        if not isinstance(_get_item_info(annotations[name]), types.IntType | types.StrType | types.UUIDType):
+        if _get_item_class(signature.parameters[name].part) not in (int, str, UUID):
             raise TypeError(f"key {name} must be an int, a str, a UUID, or a list or tuple[..., ...] of them")
 
 
-def _get_item_info(annotation: Any) -> types.Type:
-    """Return the type of the items of a sequence, or else the type itself."""
-    info = types.type_info(annotation)
-    return info.item_type if isinstance(info, types.ListType | types.VarTupleType) else info
+def _get_item_class(part: Part) -> Any:
+    """Return the class of the items of a sequence, or else that of the type itself."""
+    return part.item.cls if isinstance(part, Items) else part.cls
+
+
+def _is_flat(part: Part) -> bool:
+    return all(is_immutable(inner) and not isinstance(inner, Fields | Entries) for _, inner in walk(part))
 
 
 def _find_placeholders(templates: tuple[str, ...]) -> Iterator[str]:

@@ -1,18 +1,13 @@
 """A limit on the depth of a command's recursion that is the same on every replica.
 
-Python's own limit is not. It includes the node's frames, which differ between serving and replaying. A command that
-is close to that limit could succeed on one replica and fail on another, so a `RecursionError` has to stop the node.
-
-`DepthLimit` therefore counts only the frames of the application's own named functions, and rejects the command well
-before Python would. Counting needs a profile hook, which makes a method several times slower. It is installed only for
-the methods that can reach a cycle in the application's call graph.
+Where a stack overflows can depend on the processor, so the caller of such a command learns no outcome. The usual cause
+is a runaway recursion of the application's own functions, for which `DepthLimit` gives a definite rejection. It counts
+only the frames of those functions, and rejects the command well before the stack is used up. Counting needs a profile
+hook, which makes a method several times slower. It is installed only for the methods that can reach a cycle in the
+application's call graph.
 
 That graph is built from the names in the source. If it has a false cycle, a method is merely slower. It misses a cycle
-through an operator, a lambda or a callback, and recursion within a library. Those still end in a `RecursionError`.
-
-Recursion within a library therefore still stops the node. Suppose that a command passes a deeply nested value to
-`copy.deepcopy`. None of those frames is one of the application's functions, so only Python's limit ends the recursion.
-Rejecting the command at that point would be unsafe, because a replica with a few more frames to spare may apply it.
+through an operator, a lambda or a callback, and recursion within a library. Those are left to `stack_budget`.
 """
 
 import ast
@@ -27,14 +22,6 @@ from paxos_twisted.statemachine.failures import LimitError
 
 _TABLE_FACTORIES: Final = frozenset({"Table", "Topic", "Topics", "add_index", "extend_rows"})
 
-PYTHON_FRAMES_MAX: Final = 20 * CALL_DEPTH_MAX
-"""Python's own limit while a command runs.
-
-Each counted call can bring frames that are not counted: two for a savepoint, and more for decorators, comprehensions
-and functions such as `sum`. With the default of 1,000, Python's limit would come first. So would it for a command that
-version 0.5.0, which had no savepoints, has applied.
-"""
-
 
 class DepthLimit:
     """The recursion limit of one application.
@@ -48,8 +35,13 @@ class DepthLimit:
         """The names of the functions that can reach a cycle of calls."""
         self._files = frozenset(sources)
 
-    def run(self, method: Callable[..., Any], arguments: Mapping[str, Any]) -> Any:
+    def run(self, method: Callable[..., Any], arguments: Mapping[str, Any], *, may_catch: bool) -> Any:
         """Call a method, and return its result.
+
+        Args:
+            method: The method.
+            arguments: Its arguments, by name.
+            may_catch: Whether the method may catch the error and continue, because it has a stack budget.
 
         Raises:
             LimitError: More than `CALL_DEPTH_MAX` calls of the application's functions were in progress at once.
@@ -78,8 +70,8 @@ class DepthLimit:
         finally:
             sys.setprofile(outer_hook)
             # Python removes a hook that raises. If the method has caught the error and continued, it did so without
-            # a limit, so whatever it has returned or raised since could differ between replicas.
-            if error is not None:
+            # this limit. Without a stack budget either, what it has done since could differ between replicas.
+            if error is not None and not may_catch:
                 raise error
 
 

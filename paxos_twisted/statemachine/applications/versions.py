@@ -171,6 +171,8 @@ class InstalledVersions:
                 f"{name}.rebuild_indexes creates the table {tables[0]}, to which commands cannot write; "
                 "use Table.add_index or a dictionary"
             )
+        if get_rules(format_version).keeps_classes and (problem := application.describe_converted_initial_value()):
+            return f"in {name}.__init__, {problem}. Writing the value that was stored is a harmless edit. {_GUIDE}"
         if get_rules(format_version).runs_upgrade_hooks and (failure := application.initial_hook_failure):
             return (
                 f"an on_upgrade of {name} or of an earlier version fails on the empty tables of a new cluster. If it "

@@ -45,7 +45,7 @@ import msgspec
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.protocol.command import Command, KeyedCommand, Rejection
+from paxos_twisted.protocol.command import UNCERTAIN, Command, KeyedCommand, Rejection
 from paxos_twisted.statemachine.tables.table import EncodedRows, ShardedTable, Table
 from paxos_twisted.statemachine.users import extract_user_id, select_evictions
 
@@ -92,7 +92,14 @@ class PackedSession(msgspec.Struct, array_like=True, gc=False):
 
 FAILED: Final = Rejection("failed")
 FORBIDDEN: Final = Rejection("forbidden")
-CACHED_REJECTIONS: Final = (FAILED, Rejection("quota"), FORBIDDEN, Rejection("key-reused"), Rejection("keys-full"))
+CACHED_REJECTIONS: Final = (
+    FAILED,
+    Rejection("quota"),
+    FORBIDDEN,
+    Rejection("key-reused"),
+    Rejection("keys-full"),
+    Rejection(UNCERTAIN),
+)
 """State-dependent rejections, which are cached like results so that a retry has the same outcome."""
 
 
@@ -104,6 +111,7 @@ class RejectionCode(IntEnum):
     FORBIDDEN = 2
     KEY_REUSED = 3
     KEYS_FULL = 4
+    UNCERTAIN = 5
 
 
 class SessionTable(ShardedTable[int, Any]):

@@ -16,11 +16,12 @@ from operator import attrgetter, itemgetter
 from typing import Any, Final, Protocol, Self
 
 import msgspec
-from msgspec import inspect
 from sortedcontainers import SortedList
 
+from paxos_twisted.statemachine.failures import Rejected
 from paxos_twisted.statemachine.tables.ordering import KeyRange, SortKey, make_sort_key
 from paxos_twisted.statemachine.tables.scope import Scope
+from paxos_twisted.statemachine.values.parts import Alternatives, Field, Fields, Part, Positions
 
 ABSENT: Final[Any] = object()
 """The row of a key that does not exist."""
@@ -88,7 +89,7 @@ class Index[Key, Row]:
     counts as UTC. An index spans all keys, so a method that declares keys cannot read it, unless the table is shared.
     """
 
-    def __init__(self, table: IndexedRows, row_type: Any, fields: tuple[str | int, ...]) -> None:
+    def __init__(self, table: IndexedRows, row_type: Part, fields: tuple[str | int, ...]) -> None:
         self.definition = fields
         self._table = table
         self._row_type = row_type
@@ -142,6 +143,22 @@ class Index[Key, Row]:
             raise TypeError(f"{bound!r} has more values than the index of table {self._table.name!r} has fields")
         return tuple(sort_key(value) for sort_key, value in zip(self._sort_keys, values, strict=False))
 
+    def check_unique(self, key: Key, old: Row, new: Row) -> None:
+        """Raise `Rejected` if a write would give a row the indexed values of another. Only the table may call this.
+
+        :meta private:
+        """
+        entry = self._make_entry(key, new)
+        # A row that keeps its values stays writable, even if it was a duplicate before the index was added.
+        if entry is None or entry == self._make_entry(key, old) or any(get(new) is None for get in self._getters):
+            return
+        table = self._table
+        table.scope.check_all(table)  # The outcome depends on all rows, so EPaxos must order it with all writes.
+        bounds = KeyRange().within(entry[:-1])
+        if any(self._entries.irange(bounds.start, bounds.stop, inclusive=(True, False))):
+            fields = " and ".join(map(str, self.definition)) or "value"
+            raise Rejected("duplicate", f"another row of {table.name!r} has the same {fields}")
+
     def _make_entry(self, key: Key, row: Row) -> tuple[Any, ...] | None:
         if row is ABSENT:
             return None
@@ -176,25 +193,37 @@ class Index[Key, Row]:
         self._entries = other._entries
 
 
-def _find_field(table: str, row_type: Any, field: str | int | None) -> tuple[Callable[[Any], Any], SortKey]:
+def _find_field(table: str, row_type: Part, name: str | int | None) -> tuple[Callable[[Any], Any], SortKey]:
     """Return the function that extracts a field from a row, and the field's sort key. None is the whole row."""
-    info = inspect.type_info(row_type)
-    if isinstance(info, inspect.Metadata):
-        info = info.type
-    types: dict[str | int | None, inspect.Type] = {None: info}
-    types.update(enumerate(getattr(info, "item_types", ())))
-    types.update((part.name, part.type) for part in getattr(info, "fields", ()))
-    if field not in types:
-        choices = ", ".join(repr(name) for name in types if name is not None) or "none"
-        raise TypeError(f"the rows of table {table!r} have no field {field!r}; their fields are: {choices}")
+    # With a union of classes, every one of them needs the field.
+    members = row_type.members if isinstance(row_type, Alternatives) and name is not None else (row_type,)
+    fields = []
+    for member in members:
+        available = _list_fields(member)
+        if name not in available:
+            choices = ", ".join(repr(each) for each in available if each is not None) or "none"
+            rows = "the rows" if member is row_type else f"the {member.name} rows"
+            raise TypeError(f"{rows} of table {table!r} have no field {name!r}; their fields are: {choices}")
+        fields.append(available[name])
     try:
-        sort_key = make_sort_key(types[field])
-        for part in getattr(info, "fields", ()):
+        if any(field.part.name != fields[0].part.name for field in fields[1:]):
+            raise TypeError("its type differs between the classes of the rows")
+        sort_key = make_sort_key(fields[0].part)
+        for field in fields:
             # A default can be left out of the encoding, so it is the only value that the table does not validate.
-            if part.name == field and not part.required and part.default_factory is msgspec.NODEFAULT:
-                sort_key(msgspec.UNSET if part.default is msgspec.NODEFAULT else part.default)
+            if field.default is not msgspec.NODEFAULT:
+                sort_key(field.default)
     except TypeError as error:
-        raise TypeError(f"table {table!r} cannot be indexed by {field or 'its rows'}: {error}") from None
-    if field is None:
+        raise TypeError(f"table {table!r} cannot be indexed by {name or 'its rows'}: {error}") from None
+    if name is None:
         return lambda row: row, sort_key
-    return attrgetter(field) if isinstance(field, str) else itemgetter(field), sort_key
+    return attrgetter(name) if isinstance(name, str) else itemgetter(name), sort_key
+
+
+def _list_fields(row_type: Part) -> dict[str | int | None, Field]:
+    fields: dict[str | int | None, Field] = {None: Field("", row_type)}
+    if isinstance(row_type, Positions):
+        fields.update((position, Field("", item)) for position, item in enumerate(row_type.items))
+    if isinstance(row_type, Fields):
+        fields.update((field.name, field) for field in row_type.fields)
+    return fields

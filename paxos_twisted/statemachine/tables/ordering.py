@@ -3,10 +3,12 @@
 from collections.abc import Callable
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from enum import Enum
+from types import NoneType
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from msgspec import inspect
+from paxos_twisted.statemachine.values.parts import Alternatives, Constants, Part, Scalar
 
 
 class _Top:
@@ -41,18 +43,10 @@ class KeyRange(NamedTuple):
 SortKey = Callable[[Any], Any]
 """Maps a value to one that can be compared with all others, or raises `TypeError` if it has the wrong type."""
 
-_ORDERED_TYPES: Final[dict[type, Any]] = {
-    inspect.BoolType: bool,
-    inspect.IntType: int,
-    inspect.FloatType: float | int,
-    inspect.StrType: str,
-    inspect.BytesType: bytes,
-    inspect.UUIDType: UUID,
-    inspect.TimeDeltaType: timedelta,
-}
+_ORDERED_CLASSES: Final = (bool, int, str, bytes, UUID, timedelta)
 
 
-def make_sort_key(info: inspect.Type) -> SortKey:
+def make_sort_key(part: Part) -> SortKey:
     """Return the sort key for the values of a type.
 
     Python cannot compare every two valid values, such as None with a number, or a naive with an aware `datetime`. An
@@ -61,25 +55,27 @@ def make_sort_key(info: inspect.Type) -> SortKey:
     Raises:
         TypeError: The type has no order.
     """
-    match info:
-        case inspect.Metadata():
-            return make_sort_key(info.type)
-        case inspect.UnionType(types=(inspect.NoneType(), other) | (other, inspect.NoneType())):
-            sort_key = make_sort_key(other)
+    if isinstance(part, Alternatives):
+        others = [member for member in part.members if member.cls is not NoneType]
+        if len(others) == 1:
+            sort_key = make_sort_key(others[0])
             return lambda value: () if value is None else (sort_key(value),)
-        case inspect.EnumType(cls=cls):
-            return lambda value: _require(value, cls).value
-        case inspect.LiteralType():
-            return lambda value: () if value is None else (type(value).__name__, _require(value, int | str))
-        case inspect.DateTimeType():
-            return lambda value: value if _require(value, datetime).tzinfo else value.replace(tzinfo=UTC)
-        case inspect.DateType():
-            return lambda value: _require(value, date).toordinal()
-        case inspect.DecimalType():
-            return lambda value: Decimal("Infinity") if Decimal(_require(value, Decimal | int)).is_nan() else value
-    if (python_type := _ORDERED_TYPES.get(type(info))) is None:
-        raise TypeError("its values have no order")
-    return lambda value: _require(value, python_type)
+    if isinstance(part, Constants):
+        return lambda value: () if value is None else (type(value).__name__, _require(value, int | str))
+    cls = part.cls
+    if isinstance(part, Scalar) and issubclass(cls, Enum):
+        return lambda value: _require(value, cls).value
+    if cls is datetime:
+        return lambda value: value if _require(value, datetime).tzinfo else value.replace(tzinfo=UTC)
+    if cls is date:
+        return lambda value: _require(value, date).toordinal()
+    if cls is Decimal:
+        return lambda value: Decimal("Infinity") if Decimal(_require(value, Decimal | int)).is_nan() else value
+    if cls is float:
+        return lambda value: _require(value, float | int)
+    if cls in _ORDERED_CLASSES:
+        return lambda value: _require(value, cls)
+    raise TypeError("its values have no order")
 
 
 def _require(value: Any, python_type: Any) -> Any:

@@ -16,7 +16,7 @@ from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
 from paxos_twisted.common.limits import QUERY_SECONDS_MAX
-from paxos_twisted.statemachine.failures import QueryTimeoutError
+from paxos_twisted.statemachine.failures import QUERY_TIMEOUT_TEXT, QueryTimeoutError
 from paxos_twisted.statemachine.rules import LATEST_RULES, LENIENT_RULES, STRICT_FORMAT, Rules
 
 CHECK_INTERVAL_S: Final = 0.01
@@ -28,6 +28,13 @@ class ScopedTable(Protocol):
 
     name: str
     shared: bool
+
+
+class Allowance(Protocol):
+    """Something that a method can run out of: a `QueryTimer` or a `StackReserve`."""
+
+    def check(self) -> None:
+        """Raise an exception if it is used up."""
 
 
 class QueryTimer:
@@ -62,13 +69,13 @@ class QueryTimer:
             self._longest_interval_s = max(self._longest_interval_s, interval_s)
             self.has_expired = now_s - self._started_s - self._longest_interval_s > QUERY_SECONDS_MAX
         if self.has_expired:
-            raise QueryTimeoutError(f"the query exceeded the time limit of {QUERY_SECONDS_MAX} s")
+            raise QueryTimeoutError(QUERY_TIMEOUT_TEXT)
 
 
 class Scope:
     """A scope that permits everything. For speed, a table calls the checks only if the flags ask for it."""
 
-    __slots__ = ("checks_reads", "checks_writes", "keys", "rules", "timer")
+    __slots__ = ("allowance", "checks_reads", "checks_writes", "keys", "method", "rules")
 
     def __init__(self, rules: Rules) -> None:
         self.rules = rules
@@ -76,8 +83,10 @@ class Scope:
         self.checks_writes = False
         self.keys: tuple[Any, ...] | None = None
         """The permitted keys or first elements of keys, or None for all."""
-        self.timer: QueryTimer | None = None
-        """The time limit of the running query, if there is one."""
+        self.allowance: Allowance | None = None
+        """What to check at each access, if anything."""
+        self.method = ""
+        """The name of the running method, for error messages."""
 
     def check_key(self, table: ScopedTable, key: Any) -> None:
         """Raise an exception unless a row may be read."""
@@ -96,12 +105,10 @@ class MethodScope(Scope):
     applies with every engine, so that a mistake shows at once.
     """
 
-    __slots__ = ("is_read_only", "method")
+    __slots__ = ("is_read_only",)
 
     def __init__(self) -> None:
         super().__init__(LATEST_RULES)
-        self.method = ""
-        """The name of the running method, for error messages."""
         self.is_read_only = False
 
     def enter(self, method: str, keys: tuple[Any, ...] | None, is_read_only: bool) -> None:
@@ -109,22 +116,29 @@ class MethodScope(Scope):
         self.method = method
         self.keys = keys
         self.is_read_only = is_read_only
-        self.checks_reads = keys is not None
-        self.checks_writes = is_read_only or keys is not None
-
-    def limit_time(self, timer: QueryTimer) -> None:
-        """Check a timer at each access, until `leave` is called."""
-        self.timer = timer
-        self.checks_reads = True
+        self.checks_reads = keys is not None or self.allowance is not None
+        self.checks_writes = is_read_only or self.checks_reads
 
     def leave(self) -> None:
         """Permit all access."""
-        self.keys = self.timer = None
-        self.is_read_only = self.checks_reads = self.checks_writes = False
+        self.keys = None
+        self.is_read_only = False
+        self.checks_reads = self.checks_writes = self.allowance is not None
+
+    @contextmanager
+    def limit(self, allowance: Allowance) -> Iterator[None]:
+        """Check an allowance at each access within a block."""
+        self.allowance = allowance
+        self.checks_reads = self.checks_writes = True
+        try:
+            yield
+        finally:
+            self.allowance = None
+            self.enter(self.method, self.keys, self.is_read_only)
 
     def check_key(self, table: ScopedTable, key: Any) -> None:
-        if self.timer is not None:
-            self.timer.check()
+        if self.allowance is not None:
+            self.allowance.check()
         if (
             self.keys is not None
             and (key[0] if type(key) is tuple and key else key) not in self.keys
@@ -142,8 +156,8 @@ class MethodScope(Scope):
         self.check_key(table, key)
 
     def check_all(self, table: ScopedTable) -> None:
-        if self.timer is not None:
-            self.timer.check()
+        if self.allowance is not None:
+            self.allowance.check()
         if self.keys is not None and not table.shared:
             raise RuntimeError(f"{self.method} declares keys or topics, so it cannot access all of {table.name!r}")
 
@@ -181,8 +195,8 @@ class ConstructionScope(Scope):
 
     __slots__ = ("accesses", "created")
 
-    def __init__(self) -> None:
-        super().__init__(LENIENT_RULES)  # The cluster's format is not known yet.
+    def __init__(self, rules: Rules = LENIENT_RULES) -> None:  # The cluster's format is not known yet.
+        super().__init__(rules)
         self.checks_reads = self.checks_writes = True
         self.created: list[Any] = []
         """The tables and topics, in order of creation."""
@@ -207,6 +221,8 @@ running_scope: Final[ContextVar[MethodScope | None]] = ContextVar("running_scope
 _construction: Final[ContextVar[ConstructionScope | None]] = ContextVar("construction", default=None)
 
 UNRESTRICTED: Final = Scope(LENIENT_RULES)
+RESTORING: Final = Scope(LENIENT_RULES)
+"""The scope of a table that gets back rows that it once had. They may predate a rule or a unique index."""
 UNREGISTERED: Final = _UnregisteredScope()
 
 

@@ -14,27 +14,21 @@ microseconds.
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, ItemsView, Iterable, Iterator, MutableMapping, Sequence, ValuesView
+from copy import copy
 from itertools import chain, islice
 from operator import itemgetter
-from typing import Any, Protocol, Self, cast, get_args, overload
+from typing import Any, Protocol, Self, TypeForm, cast, get_args, overload
 
 import msgspec
 
 from paxos_twisted.common.limits import LIMITS, ROW_OVERHEAD_BYTES
 from paxos_twisted.protocol.command import wrap_in_array
+from paxos_twisted.statemachine.rules import STRICT_RULES
 from paxos_twisted.statemachine.tables.index import ABSENT, Derived, Index
 from paxos_twisted.statemachine.tables.ordering import KeyRange
-from paxos_twisted.statemachine.tables.scope import UNRESTRICTED, Scope, constructing, register, require_new_operations
-from paxos_twisted.statemachine.tables.table_schema import (
-    check_exact_key,
-    check_extension,
-    check_row_types,
-    check_time_zones,
-    has_datetime,
-    is_comparable,
-    make_normalizer,
-    make_strict_normalizer,
-)
+from paxos_twisted.statemachine.tables.scope import RESTORING, Scope, constructing, register, require_new_operations
+from paxos_twisted.statemachine.tables.table_schema import RowSchema, check_extension, get_row_schema
+from paxos_twisted.statemachine.values.value_type import ValueType
 
 __all__ = ["ABSENT", "Comparable", "EncodedRows", "ShardedTable", "Table", "UndoEntry", "roll_back"]
 
@@ -69,10 +63,25 @@ class ShardedTable[Key: Comparable, Row]:
     def __init__(self, name: str, row_type: Any, shards: list[dict[Key, Row]]) -> None:
         self.name = name
         self.row_type = row_type
-        """The type for decoding `[key, row]` pairs from a snapshot, such as `tuple[int, int]`."""
+        """The type of the `(key, row)` pairs, such as `tuple[int, int]`."""
         self._shards = shards
         self._is_shared = [False] * len(shards)
         """For each shard, whether a snapshot may reference it, so that it must be copied before a write."""
+
+    @property
+    def wire_type(self) -> Any:
+        """The type for decoding `[key, row]` pairs from a snapshot.
+
+        :meta private:
+        """
+        return self.row_type
+
+    def pack_rows(self, pairs: list[tuple[Key, Row]]) -> list[tuple[Key, Any]]:
+        """Convert `(key, row)` pairs to `wire_type`.
+
+        :meta private:
+        """
+        return pairs
 
     def __len__(self) -> int:
         return sum(map(len, self._shards))
@@ -95,7 +104,7 @@ class ShardedTable[Key: Comparable, Row]:
             An iterator of `(row count, encoded rows)` pairs that `load` accepts.
         """
         self._is_shared = [True] * len(self._shards)
-        return _encode_shards(deque(self._shards))
+        return _encode_shards(deque(self._shards), self.pack_rows)
 
     def make_empty(self) -> Self:
         """Create an empty table.
@@ -146,13 +155,13 @@ class ShardedTable[Key: Comparable, Row]:
             msgspec.ValidationError: The rows do not match `row_type`.
         """
         count, body = rows
-        decoded: list[tuple[Key, Row]] = msgspec.msgpack.decode(wrap_in_array(body, count), type=list[self.row_type])  # type: ignore[name-defined]
+        decoded: list[tuple[Key, Row]] = msgspec.msgpack.decode(wrap_in_array(body, count), type=list[self.wire_type])  # type: ignore[name-defined]
         return decoded
 
 
-def _encode_shards(shards: deque[dict[Any, Any]]) -> Iterator[EncodedRows]:
+def _encode_shards(shards: deque[dict[Any, Any]], pack: Callable[[list[Any]], list[Any]]) -> Iterator[EncodedRows]:
     while shards:
-        rows = sorted(shards.popleft().items(), key=_get_key)
+        rows = pack(sorted(shards.popleft().items(), key=_get_key))
         for offset in range(0, len(rows), ROW_GROUP_SIZE):
             group = rows[offset : offset + ROW_GROUP_SIZE]
             body = _encode(group)[1:]  # Strip the one-byte header of an array of up to 15 items.
@@ -170,14 +179,15 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
 
     Rows are immutable, because a change in place would bypass rollback, quotas and snapshots in progress. To change
     a field, assign a new row: `table[key] = replace(table[key], balance=0)`. An assignment stores the row exactly as a
-    snapshot would restore it. It raises `TypeError` if the key or row does not match its type, would lose a field, or
-    contains an integer that does not fit in 64 bits.
+    snapshot would restore it. It raises `TypeError` if any part of the key or row has another class than the declared
+    one, or is an integer that does not fit in 64 bits. So does the lookup of a key of another type, except None.
 
     Args:
         name: A name that is unique within the application.
         key_type: The type of the keys: `int`, `str`, `bytes`, `bool`, `UUID`, `date`, a `datetime` with a fixed time
             zone such as UTC, or a tuple of those, such as `tuple[str, int]`.
-        value_type: The type of the rows: a scalar, a tuple, a frozen dataclass, a `Record` or a union of those.
+        value_type: The type of the rows: a scalar, a tuple, a `frozendict`, a frozen dataclass, a `Record` or a union
+            of those.
         shared: Whether methods that declare keys may read all rows, as for settings. They then cannot write any.
         validate: Whether to check the types and every assignment. Without the checks, writes are faster, but a row of
             the wrong type makes snapshots unusable, and mutable rows must be changed through `get_for_update`.
@@ -191,10 +201,11 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
     __slots__ = (
         "_bounds",
         "_derived",
-        "_has_datetime_keys",
+        "_is_derived_stale",
         "_key_changes",
-        "_normalize",
-        "_normalize_strictly",
+        "_packed_type",
+        "_schema",
+        "_unique_indexes",
         "is_charged",
         "row_overhead_bytes",
         "scope",
@@ -203,18 +214,16 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
         "undo_log",
     )
 
-    @overload
     def __init__(
-        self, name: str, key_type: type[Key], value_type: type[Row], *, shared: bool = False, validate: bool = True
-    ) -> None: ...
-    @overload
-    def __init__(
-        self, name: str, key_type: Any, value_type: Any, *, shared: bool = False, validate: bool = True
-    ) -> None: ...
-    def __init__(
-        self, name: str, key_type: Any, value_type: Any, *, shared: bool = False, validate: bool = True
+        self,
+        name: str,
+        key_type: TypeForm[Key],
+        value_type: TypeForm[Row],
+        *,
+        shared: bool = False,
+        validate: bool = True,
     ) -> None:
-        super().__init__(name, tuple[key_type, value_type], [{}])
+        super().__init__(name, tuple[key_type, value_type], [{}])  # type: ignore[valid-type]
         self._bounds: list[Any] = []
         """Shard boundaries: keys of shard i < `bounds[i]` <= keys of shard i + 1."""
         self.undo_log: list[UndoEntry] | None = None
@@ -225,27 +234,58 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
         """Whether rows count against the quota of the user who wrote them."""
         self.row_overhead_bytes = ROW_OVERHEAD_BYTES
         """The charge per row beyond its encoded size. If `StateMachine.size` counts more, a user can fill the state."""
-        self._normalize: Callable[[Any], tuple[Any, int]] | None = None
+        self._schema: RowSchema | None = None
+        self._packed_type: ValueType | None = None  # The type of the rows, if it is not their wire type.
         if validate:
-            self._set_types(key_type, value_type)
+            self._set_schema(get_row_schema(name, key_type, value_type))
+        self._unique_indexes: list[Index[Key, Row]] = []
+        self._is_derived_stale = False  # Whether a stack overflow has interrupted an update. A rollback follows.
         self._derived: list[Derived] = []
         self._key_changes = 0  # Lets iterators detect insertions and deletions.
         self.shared = shared
         self.scope: Scope = register(self)
 
-    def _set_types(self, key_type: Any, value_type: Any) -> None:
-        check_row_types(self.name, key_type, value_type)
-        self.row_type = tuple[key_type, value_type]
-        self._normalize = make_normalizer(self.row_type)
-        self._normalize_strictly = make_strict_normalizer(self.row_type)
-        self._has_datetime_keys = has_datetime(key_type)
+    def _set_schema(self, schema: RowSchema) -> None:
+        self._schema = schema
+        self.set_encoding(schema.row)
+
+    def set_encoding(self, row_type: ValueType) -> None:
+        """Let snapshots use the wire type of the rows. A validated table does this itself.
+
+        :meta private:
+        """
+        self._packed_type = None if row_type.is_native else row_type
+
+    @property
+    def wire_type(self) -> Any:
+        packed = self._packed_type
+        return self.row_type if packed is None else tuple[get_args(self.row_type)[0], packed.wire_type]  # type: ignore[misc]
+
+    def pack_rows(self, pairs: list[tuple[Key, Row]]) -> list[tuple[Key, Any]]:
+        packed = self._packed_type
+        return pairs if packed is None else [(key, packed.pack(row)) for key, row in pairs]
+
+    def _unpack_rows(self, pairs: list[tuple[Key, Any]]) -> list[tuple[Key, Row]]:
+        packed = self._packed_type
+        return pairs if packed is None else [(key, packed.unpack(row)) for key, row in pairs]
+
+    def decode(self, rows: EncodedRows) -> list[tuple[Key, Row]]:
+        return self._unpack_rows(super().decode(rows))
 
     @property
     def is_validated(self) -> bool:
         """Whether the table checks its types and every assignment."""
-        return self._normalize is not None
+        return self._schema is not None
 
-    def add_index(self, *fields: str | int) -> Index[Key, Row]:
+    @property
+    def extended_classes(self) -> list[type]:
+        """The classes that `extend_rows` has given the rows.
+
+        :meta private:
+        """
+        return [] if self._schema is None else self._schema.extended_classes
+
+    def add_index(self, *fields: str | int, unique: bool = False) -> Index[Key, Row]:
         """Declare a secondary index, which the table keeps up to date. Call this in `__init__`.
 
         An index is kept in memory only, so a new version can add or drop one, and it then covers the existing rows.
@@ -253,6 +293,9 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
         Args:
             *fields: The fields by which to order the rows: their names, or their positions if the rows are tuples.
                 Without any, the rows themselves are the order. Each must be a scalar or an `Enum`, and may be None.
+            unique: Whether a write raises `Rejected` with the reason "duplicate" if another row has the same values.
+                A row with None in one of the fields conflicts with no other. Rows that exist already are not checked.
+                A method that declares keys can neither add rows nor change these fields.
 
         Returns:
             The index.
@@ -260,10 +303,12 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
         Raises:
             TypeError: The rows have no such field, it has no order, or the table is not validated.
         """
-        if not self.is_validated:
+        if self._schema is None:
             raise TypeError(f"table {self.name!r} cannot have an index, because its rows could change in place")
-        index: Index[Key, Row] = Index(self, get_args(self.row_type)[1], fields)
+        index: Index[Key, Row] = Index(self, self._schema.row.part, fields)
         self.add_derived(index)
+        if unique:
+            self._unique_indexes.append(index)
         return index
 
     def add_derived(self, derived: Derived) -> None:
@@ -279,7 +324,7 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
                 derived.update(key, ABSENT, row)
         return derived
 
-    def extend_rows[NewRow](self, value_type: type[NewRow]) -> Table[Key, NewRow]:
+    def extend_rows[NewRow](self, value_type: TypeForm[NewRow]) -> Table[Key, NewRow]:
         """Add fields to the rows. Call this in the `__init__` of a new version of an application.
 
         Existing rows get the defaults of the new fields, and so do those that inherited methods create.
@@ -295,8 +340,11 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
         """
         key_type, old_type = get_args(self.row_type)
         check_extension(old_type, value_type)
-        self._set_types(key_type, value_type)
-        self.replace_contents(self.convert(self))
+        old = copy(self)
+        self.row_type = tuple[key_type, value_type]  # type: ignore[valid-type]
+        earlier = self._schema or get_row_schema(self.name, key_type, old_type)
+        self._set_schema(earlier.extend(get_row_schema(self.name, key_type, value_type)))
+        self.replace_contents(self.convert(old))
         return cast(Table[Key, NewRow], self)
 
     def convert(self, old: Table[Key, Any]) -> Self:
@@ -304,7 +352,8 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
         table = self.make_empty()
         rows = old._scan(KeyRange())
         while group := list(islice(rows, self.shard_rows)):
-            table._append(msgspec.msgpack.decode(_encode(group), type=list[self.row_type]))  # type: ignore[name-defined]
+            decoded = msgspec.msgpack.decode(_encode(old.pack_rows(group)), type=list[self.wire_type])  # type: ignore[name-defined]
+            table._append(self._unpack_rows(decoded))
         return table
 
     @overload
@@ -326,16 +375,23 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
         if self.scope.checks_reads:
             self.scope.check_key(self, key)
         try:
-            return self._shards[bisect_right(self._bounds, key)].get(key, default)
+            row = self._shards[bisect_right(self._bounds, key)].get(key, ABSENT)
         except TypeError:  # A key of another type, which would raise only on replicas that have several shards.
-            return default
+            row = ABSENT
+        if row is not ABSENT:
+            return row
+        if self._schema is not None and self.scope.rules.keeps_classes:
+            self._schema.check_missing_key(self, key)
+        return default
 
     def __getitem__(self, key: Key) -> Row:
         if self.scope.checks_reads:
             self.scope.check_key(self, key)
         try:
             return self._shards[bisect_right(self._bounds, key)][key]
-        except TypeError:
+        except KeyError, TypeError:
+            if self._schema is not None and self.scope.rules.keeps_classes:
+                self._schema.check_missing_key(self, key)
             raise KeyError(key) from None
 
     def __contains__(self, key: Any) -> bool:
@@ -344,11 +400,15 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
     def __setitem__(self, key: Key, row: Row) -> None:
         if self.scope.checks_writes:
             self.scope.check_write(self, key)
-        if self._normalize is not None:
-            key, row = self._validate(key, row, self.scope.rules.stores_values_exactly)
+        is_checked = self._schema is not None and self.scope is not RESTORING
+        if is_checked:
+            key, row = self._schema.validate(self, key, row)  # type: ignore[union-attr]
         index = bisect_right(self._bounds, key)
         shard = self._copy_shard(index) if self._is_shared[index] else self._shards[index]
         previous = shard.get(key, ABSENT)
+        if is_checked:
+            for unique_index in self._unique_indexes:
+                unique_index.check_unique(key, previous, row)
         if previous is ABSENT:
             self._key_changes += 1
             if len(shard) >= self.shard_rows:
@@ -357,15 +417,18 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
             self.undo_log.append((self, key, previous))
         shard[key] = row
         if self._derived:
-            self._update_derived(key, previous, row)
+            try:
+                self._update_derived(key, previous, row)
+            except RecursionError:
+                self._is_derived_stale = True
+                raise
 
     def __delitem__(self, key: Key) -> None:
         if self.scope.checks_writes:
             self.scope.check_write(self, key)
         previous = self[key]
-        if self._normalize is not None:
-            # A rollback could not restore key 1 if it was deleted as 1.0. The row may predate the strict rules.
-            self._validate(key, previous, is_strict=False)
+        if self._schema is not None and self.scope is not RESTORING:
+            self._schema.validate_deletion(self, key, previous)
         index = bisect_right(self._bounds, key)
         shard = self._copy_shard(index) if self._is_shared[index] else self._shards[index]
         if self.undo_log is not None:
@@ -373,7 +436,11 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
         del shard[key]
         self._key_changes += 1
         if self._derived:
-            self._update_derived(key, previous, ABSENT)
+            try:
+                self._update_derived(key, previous, ABSENT)
+            except RecursionError:
+                self._is_derived_stale = True
+                raise
         if len(shard) < self.shard_rows // 4 and self._bounds:
             self._merge_shards(index)
 
@@ -423,10 +490,15 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
         last = bisect_right(self._bounds, stop)
         if self.undo_log is not None:
             self.undo_log.extend((self, key, row) for key, row in self._scan(KeyRange(start, stop)))
-        for key, row in self._scan(KeyRange(start, stop)) if self._derived else ():
-            self._update_derived(key, row, ABSENT)
         edges = self._shards[first] | self._shards[last]
-        self._shards[first : last + 1] = [{key: row for key, row in edges.items() if key < start or not key < stop}]
+        kept = {key: row for key, row in edges.items() if key < start or not key < stop}
+        try:
+            for key, row in self._scan(KeyRange(start, stop)) if self._derived else ():
+                self._update_derived(key, row, ABSENT)
+        except RecursionError:
+            self._is_derived_stale = True
+            raise
+        self._shards[first : last + 1] = [kept]
         self._is_shared[first : last + 1] = [False]
         del self._bounds[first:last]
         self._key_changes += 1
@@ -477,7 +549,7 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
         start, stop = bounds
         shards = self._shards
         key_changes = self._key_changes
-        timer = self.scope.timer
+        allowance = self.scope.allowance
         first = 0 if start is None else bisect_right(self._bounds, start)
         last = len(self._bounds) if stop is None else bisect_right(self._bounds, stop)
         for index in range(first, last + 1)[:: -1 if reverse else 1]:
@@ -488,8 +560,8 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
                 yield key, shards[index][key]
                 if self._key_changes != key_changes:
                     raise RuntimeError(f"the keys of table {self.name!r} changed during iteration; use list() first")
-                if timer is not None:
-                    timer.check()
+                if allowance is not None:
+                    allowance.check()
 
     def get_many(self, keys: Sequence[Key]) -> list[Row]:
         """Return the rows of existing keys that share their first element, so that one check of access covers them.
@@ -506,7 +578,7 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
         Their order differs between replicas, so no result may depend on it. Do not modify the table meanwhile.
         """
         self.scope.check_all(self)
-        if self.scope.timer is not None:
+        if self.scope.allowance is not None:
             return self._scan(KeyRange())
         return chain.from_iterable(shard.items() for shard in self._shards)
 
@@ -527,6 +599,27 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
     def load(self, rows: EncodedRows) -> None:
         self._append(self.decode(rows))
 
+    def load_row(self, key: Key, wire_row: Any) -> None:
+        """Write a pair that was decoded with `wire_type`, in any order. It may predate a unique index.
+
+        :meta private:
+        """
+        [(key, row)] = self._unpack_rows([(key, wire_row)])
+        if self._schema is not None:
+            key, row = self._schema.validate(self, key, row, STRICT_RULES)
+        self._restore(key, row)
+
+    def _restore(self, key: Key, row: Row) -> None:
+        scope = self.scope
+        self.scope = RESTORING
+        try:
+            if row is not ABSENT:
+                self[key] = row
+            else:
+                del self[key]
+        finally:
+            self.scope = scope
+
     def _append(self, decoded: list[tuple[Key, Row]]) -> None:
         for offset in range(0, len(decoded), self.shard_rows):
             shard = dict(decoded[offset : offset + self.shard_rows])
@@ -544,7 +637,9 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
 
     def make_empty(self) -> Self:
         with constructing(None):  # The copy is not one of the application's tables.
-            table = type(self)(self.name, *get_args(self.row_type), validate=self.is_validated)
+            table = type(self)(self.name, *get_args(self.row_type), validate=False)
+        table._schema = self._schema
+        table._packed_type = self._packed_type
         table.shard_rows = self.shard_rows
         # Derived data then grows while a snapshot is loaded, instead of blocking the reactor when it is installed.
         table._derived = [derived.make_empty() for derived in self._derived]
@@ -565,27 +660,18 @@ class Table[Key: Comparable, Row](ShardedTable[Key, Row], MutableMapping[Key, Ro
             derived.replace_contents(source or self._fill(derived.make_empty()))
 
     def _update_derived(self, key: Key, old: Row, new: Row) -> None:
-        for derived in self._derived:
+        for derived in () if self._is_derived_stale else self._derived:
             derived.update(key, old, new)
 
-    def _check_bounds(self, *bounds: Any) -> None:
-        """Raise `TypeError` for a bound of another type. Whether comparing it raises would depend on the shards."""
-        for bound in bounds if self._normalize is not None else ():
-            if not is_comparable(get_args(self.row_type)[0], bound):
-                raise TypeError(f"{bound!r} cannot be compared with the keys of table {self.name!r}")
+    def _refill_derived(self) -> None:
+        for derived in self._derived:
+            derived.replace_contents(self._fill(derived.make_empty()))
+        self._is_derived_stale = False
 
-    def _validate(self, key: Key, row: Row, is_strict: bool) -> tuple[Key, Row]:
-        """Return the key and row as a snapshot would restore them, or raise `TypeError`."""
-        assert self._normalize is not None
-        try:
-            if self._has_datetime_keys:
-                check_time_zones(key)
-            pair: tuple[Key, Row] = (self._normalize_strictly if is_strict else self._normalize)((key, row))[0]
-            if is_strict and not (pair[0] == key and type(key) is type(pair[0])):
-                check_exact_key(key, pair[0])
-        except (msgspec.ValidationError, OverflowError, TypeError) as error:
-            raise TypeError(f"invalid (key, row) pair for table {self.name!r}: {error}") from None
-        return pair
+    def _check_bounds(self, *bounds: Any) -> None:
+        for bound in bounds:
+            if self._schema is not None:
+                self._schema.check_bound(self, bound)
 
     def _copy_shard(self, index: int) -> dict[Key, Row]:
         """Replace a shard that a snapshot shares with a private copy, and return the copy."""
@@ -643,12 +729,8 @@ def roll_back(undo_log: list[UndoEntry], length: int = 0) -> None:
     """Revert the writes that were logged after the first `length`, and remove them from the log."""
     entries = undo_log[length:]
     for table, key, row in reversed(entries):
-        # The row may be older than the rules that apply now, and the running method's limits are not meant for this.
-        scope = table.scope
-        table.scope = UNRESTRICTED
-        if row is not ABSENT:
-            table[key] = row
-        else:
-            del table[key]
-        table.scope = scope
+        table._restore(key, row)
+    for table, _, _ in entries:
+        if table._is_derived_stale:
+            table._refill_derived()
     del undo_log[length:]

@@ -266,7 +266,8 @@ FIXED_LIMITS = {
     # Limits on what applications may declare, store and return.
     "COST_MAX", "COUNTER_MAX", "DUE_OPERATIONS_MAX", "EVENT_BYTES_MAX", "NATIVE_COMMAND_BYTES_MAX",
     "REJECTION_CHARACTERS_MAX", "RESULT_BYTES_MAX", "TOPIC_CHARACTERS_MAX", "CALL_DEPTH_MAX", "VALUE_NESTING_MAX",
-    "PYTHON_FRAMES_MAX",
+    "STACK_FRAMES_MAX", "STACK_BYTES_MAX", "NODE_FRAMES_MAX", "_SMALL_BYTES", "_FLOAT_INTEGER_MAX",
+    "_THREAD_STACK_BYTES", "_ATTRIBUTES_BYTES",
     # The length of a logged traceback, and of a call in a trace.
     "_FRAMES_MAX", "DESCRIPTION_CHARACTERS_MAX",
     # Limits on metrics and on features that random runs do not use.

@@ -26,6 +26,7 @@ from paxos_twisted.protocol.command import Command, TimedCommand, add_time
 from paxos_twisted.server.clients.codec import RequestCodec
 from paxos_twisted.statemachine.applications.methods import get_interface, unwrap_result
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine.rules import STRICT_FORMAT
 
 T0 = 1_700_000_000_000
 CLIENTS = count(1000)
@@ -317,6 +318,7 @@ class Careless(Application, QuotaPolicy):
 
 def test_values_of_a_similar_type_are_stored_alike_on_all_replicas() -> None:
     replica = Replica(Careless)
+    replica.state.application.format = STRICT_FORMAT  # Later formats refuse them.
     replica.call(Careless.store)
     assert replica.app.tags[0] == tuple(sorted(set("replicated")))
     assert replica.restore().digest() == replica.digest()

@@ -185,7 +185,7 @@ def test_failure_of_first_session_command_is_cached() -> None:
     assert not state.application.entries  # type: ignore[attr-defined]
 
 
-@pytest.mark.parametrize("error", [MemoryError, RecursionError, OSError])
+@pytest.mark.parametrize("error", [MemoryError, ImportError, OSError])
 def test_nondeterministic_error_propagates(error: type[Exception]) -> None:
     state = ReplicatedState(FailingStore(), 10**6)
     state.application.error = error(errno.EIO, "failed")  # type: ignore[attr-defined]

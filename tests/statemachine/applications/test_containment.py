@@ -16,8 +16,9 @@ from paxos_twisted.protocol.json_lines import to_json_line
 from paxos_twisted.statemachine.applications.fingerprint import read_code
 from paxos_twisted.statemachine.applications.methods import unwrap_result
 from paxos_twisted.statemachine.applications.recursion import DepthLimit
+from paxos_twisted.statemachine.rules import STRICT_FORMAT
 from tests.statemachine.applications.test_application import Replica
-from tests.statemachine.helpers import FAILED, OLD_FORMAT
+from tests.statemachine.helpers import FAILED, OLD_FORMAT, UNCERTAIN
 
 
 class Link(Record):
@@ -145,9 +146,16 @@ def test_recursion_is_rejected_at_the_same_depth_from_any_caller(extra_frames: i
         return call(frames - 1, *args) if frames else replica.call(Risky.recurse, *args)
 
     assert call(extra_frames, CALL_DEPTH_MAX - 1) == CALL_DEPTH_MAX - 1
-    for arguments in ((CALL_DEPTH_MAX,), (10**6,), (10**6, True)):
-        assert f"limit of {CALL_DEPTH_MAX} nested calls" in call(extra_frames, *arguments).detail
+    for depth in (CALL_DEPTH_MAX, 10**6):
+        assert f"limit of {CALL_DEPTH_MAX} nested calls" in call(extra_frames, depth).detail
     assert replica.app.rows[0] == CALL_DEPTH_MAX - 1
+
+
+def test_command_that_catches_the_depth_limit_succeeds_except_in_format_9() -> None:
+    replica = Replica(Risky)
+    assert replica.call(Risky.recurse, 10**6, True) == -1
+    replica.state.application.format = STRICT_FORMAT
+    assert "nested calls" in replica.call(Risky.recurse, 10**6, True).detail
 
 
 def test_old_format_keeps_deep_recursion() -> None:
@@ -170,8 +178,8 @@ def test_deeply_nested_row_is_rejected(length: int) -> None:
 
 def test_os_error_stops_the_node_only_if_it_concerns_the_host() -> None:
     replica = Replica(Risky)
-    assert replica.call(Risky.convert, 1e17) == FAILED
-    assert replica.call(Risky.fail, errno.ENAMETOOLONG) == FAILED
+    assert replica.call(Risky.convert, 1e17) == UNCERTAIN
+    assert replica.call(Risky.fail, errno.ENAMETOOLONG) == UNCERTAIN
     with pytest.raises(OSError, match="on purpose"):
         replica.call(Risky.fail, errno.EIO)
 

@@ -1,6 +1,5 @@
 """The features that Python has added do not change how an application is treated, because logs outlive interpreters."""
 
-import inspect
 from enum import Enum, Flag
 from pathlib import Path
 from types import MappingProxyType
@@ -11,6 +10,7 @@ import pytest
 from paxos_twisted.api import Application, Table, command
 from paxos_twisted.statemachine.applications.fingerprint import read_code
 from paxos_twisted.statemachine.enums import HiddenMembers, allow_hiding
+from paxos_twisted.statemachine.rules import STRICT_FORMAT
 from tests.statemachine.applications.test_application import Replica
 from tests.statemachine.helpers import FAILED
 
@@ -77,20 +77,9 @@ def test_helper_in_a_read_only_mapping_cannot_change(freeze: Any) -> None:
 def test_set_in_a_frozendict_is_rejected() -> None:
     cls = make_application(tuple)
     replica = Replica(cls)
+    replica.state.application.format = STRICT_FORMAT  # In later ones, `Any` cannot hold a frozendict at all.
     assert replica.call(cls.wrap_set) == FAILED
     assert "order of a set" in replica.state.failures[0].text
-
-
-@pytest.mark.parametrize("position", ["argument", "return"])
-def test_frozendict_is_refused_in_a_signature(position: str) -> None:
-    class Payments(Application):
-        @command
-        def pay(self, argument: int) -> None:
-            pass
-
-    inspect.unwrap(Payments.pay).__annotations__[position] = list[frozendict[str, int]]
-    with pytest.raises(TypeError, match="frozendict is not supported"):
-        Replica(Payments)
 
 
 @pytest.mark.parametrize("value", [2, [2]], ids=["hashable", "unhashable"])

@@ -12,6 +12,7 @@ from uuid import UUID
 import pytest
 
 from paxos_twisted.api import Application, Record, Rejected, Table, Topic, Topics, command, query, replace
+from paxos_twisted.statemachine.rules import STRICT_FORMAT
 from tests.statemachine.applications.test_application import Replica
 from tests.statemachine.helpers import FAILED, OLD_FORMAT
 
@@ -237,27 +238,34 @@ class Books(Application):
 def test_value_is_never_changed_silently_except_in_the_old_format(what: str, message: str) -> None:
     replica = Replica(Books)
     assert replica.call(Books.lose, what) == FAILED
-    assert re.search(message, replica.state.failures[0].text)
+    replica.state.application.format = STRICT_FORMAT
+    assert replica.call(Books.lose, what) == FAILED
+    assert re.search(message, replica.state.failures[1].text)
     replica.state.application.format = OLD_FORMAT
     assert replica.call(Books.lose, what) is None
 
 
-def test_key_that_equals_its_stored_form_is_accepted() -> None:
-    assert Replica(Books).call(Books.lose, "string enum") is None
+def test_key_that_equals_its_stored_form_is_accepted_only_in_format_9() -> None:
+    replica = Replica(Books)
+    assert replica.call(Books.lose, "string enum") == FAILED
+    replica.state.application.format = STRICT_FORMAT
+    assert replica.call(Books.lose, "string enum") is None
 
 
-def test_dataclass_is_a_row_an_argument_and_a_result_that_may_be_narrowed() -> None:
+def test_dataclass_is_a_row_an_argument_and_a_result_that_format_9_narrows() -> None:
     replica = Replica(Books)
     op = replica.make_op(Books.put, ID, Line(UUID(int=2), (Leg(5),)))
+    assert replica.apply(op) == FAILED
+    replica.state.application.format = STRICT_FORMAT
     assert replica.apply(op) == Line(ID)
     assert replica.restore().call(Books.get, ID) == Line(ID, (Leg(5),))
     assert replica.state.application.footprint(op).keys == (str(ID),)
-    with pytest.raises(TypeError, match="`line` has the field 'note'"):
+    with pytest.raises(TypeError, match="`line` is WideLine, but must be Line"):
         replica.make_op(Books.put, ID, WideLine(ID))
 
 
 def test_mutable_dataclass_is_not_a_row() -> None:
-    with pytest.raises(TypeError, match="use a tuple, a frozen dataclass"):
+    with pytest.raises(TypeError, match="use a frozen dataclass"):
         Table("rows", int, dataclass(type("Draft", (), {"__annotations__": {"text": str}})))
 
 
@@ -282,7 +290,7 @@ class NamedEntity(Entity):
 
 
 def test_equality_that_ignores_a_field_does_not_hide_its_loss() -> None:
-    with pytest.raises(TypeError, match="'name', which Entity would drop"):
+    with pytest.raises(TypeError, match="is NamedEntity, but must be Entity"):
         Table("entities", int, Entity)[1] = NamedEntity(1, "ann")
 
 

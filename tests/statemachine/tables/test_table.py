@@ -13,6 +13,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from paxos_twisted.api import Record
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.protocol.command import wrap_in_array
+from paxos_twisted.statemachine.rules import STRICT_RULES
+from paxos_twisted.statemachine.tables.scope import Scope
 from paxos_twisted.statemachine.tables.table import EncodedRows, Table, roll_back
 from tests.example_counts import scale_examples
 
@@ -229,13 +231,11 @@ def table(request: pytest.FixtureRequest) -> Table[int, int]:
     [
         ("pop", (3,)),
         ("pop", (99, "default")),
-        ("pop", ("another type", None)),
         ("get", (None, 5)),
         ("setdefault", (3, 5)),
         ("setdefault", (-1, 5)),
         ("update", ({3: 1, 50: 2},)),
         ("clear", ()),
-        ("__contains__", ("another type",)),
         ("__contains__", (3,)),
         ("__delitem__", (3,)),
     ],
@@ -274,7 +274,7 @@ class Basket(Record):
 
 @pytest.mark.parametrize("value_type", [list[int], dict[str, int] | None, frozenset[str], bytearray, Any, Row, Basket])
 def test_mutable_row_type_is_rejected(value_type: Any) -> None:
-    with pytest.raises(TypeError, match="rows of table 'rows' cannot contain"):
+    with pytest.raises(TypeError, match=r"rows of table 'rows' (cannot contain|are not supported)"):
         Table("rows", int, value_type)
 
 
@@ -291,8 +291,25 @@ def test_row_that_would_break_a_snapshot_is_rejected(table: Table[int, int], key
     assert table == dict.fromkeys(range(20), 0)
 
 
-def test_assigned_list_is_stored_as_the_declared_tuple() -> None:
+@pytest.mark.parametrize("key", ["3", 99.5, (3,), [3]])
+def test_lookup_of_a_key_of_another_type_is_refused_except_in_format_9(table: Table[Any, int], key: Any) -> None:
+    for look_up in table.get, table.__getitem__, table.__contains__, lambda key: table.pop(key, None):
+        with pytest.raises(TypeError, match="keys of table 'rows' are of type int"):
+            look_up(key)
+    table.scope = Scope(STRICT_RULES)
+    assert key not in table
+
+
+def test_lookup_of_a_prefix_is_refused() -> None:
+    table: Table[Any, int] = Table("rows", tuple[str, int], int)
+    assert ("ann", 1) not in table
+    with pytest.raises(TypeError, match="can never find a row"):
+        table.get(("ann",))
+
+
+def test_format_9_stores_an_assigned_list_as_the_declared_tuple() -> None:
     table: Table[int, Any] = Table("rows", int, tuple[int, ...])
+    table.scope = Scope(STRICT_RULES)
     table[1] = numbers = [1]
     numbers.append(2)
     assert table[1] == (1,)

@@ -1,4 +1,4 @@
-"""The translation of type annotations into `Shape`s, and checks of encoded values against annotations."""
+"""The encoding of wire types as msgspec describes it: its `Shape`, and checks of values that have no classes."""
 
 from collections.abc import Collection, Iterator
 from enum import Enum
@@ -11,6 +11,7 @@ from paxos_twisted.statemachine.enums import is_among
 
 _CONSTRAINTS: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length", "tz")
 
+MAPPING_TYPES: Final = (inspect.DictType, inspect.FrozenDictType)
 _CLASS_TYPES: Final = (inspect.StructType, inspect.NamedTupleType, inspect.DataclassType, inspect.TypedDictType)
 
 
@@ -55,7 +56,7 @@ def _describe(
         parts = [describe(info.item_type)]
     elif isinstance(info, inspect.TupleType):
         parts = list(map(describe, info.item_types))
-    elif isinstance(info, inspect.DictType):
+    elif isinstance(info, MAPPING_TYPES):
         parts = [describe(info.key_type), describe(info.value_type)]
     limits = {name: getattr(info, name, None) for name in _CONSTRAINTS}
     constraints = " ".join(f"{name}={limit!a}" for name, limit in limits.items() if limit is not None)
@@ -110,7 +111,7 @@ def _walk(info: inspect.Type, value: Any, path: str) -> Iterator[tuple[str, insp
         for field in info.fields:
             if field.encode_name in by_name:
                 yield from _walk(field.type, by_name[field.encode_name], f"{path}.{field.name}".lstrip("."))
-    elif isinstance(info, inspect.DictType):
+    elif isinstance(info, MAPPING_TYPES):
         for key, item in value.items():
             yield from _walk(info.key_type, key, path)
             yield from _walk(info.value_type, item, path)
@@ -127,7 +128,7 @@ def can_hold(info: inspect.Type, value: Any) -> bool:
     tag = getattr(info, "tag", None)
     if is_positional(info) or isinstance(info, inspect.TupleType | inspect.CollectionType):
         return isinstance(value, list | tuple) and (tag is None or (bool(value) and value[0] == tag))
-    if isinstance(info, (*_CLASS_TYPES, inspect.DictType)):
+    if isinstance(info, (*_CLASS_TYPES, *MAPPING_TYPES)):
         return isinstance(value, dict) and (tag is None or value.get(getattr(info, "tag_field", None), tag) == tag)
     return True
 
