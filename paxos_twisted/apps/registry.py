@@ -29,7 +29,9 @@ from paxos_twisted.common.text_input import expand_path
 from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
 from paxos_twisted.statemachine.applications.application import Application
 from paxos_twisted.statemachine.applications.fingerprint import is_custom
+from paxos_twisted.statemachine.applications.imports import resolve_imports
 from paxos_twisted.statemachine.applications.versions import check_version_history
+from paxos_twisted.statemachine.stack_budget import NODE_FRAMES_MAX
 from paxos_twisted.statemachine.state_machine import StateMachine
 
 BUILTIN_APPS: Final = ("bank", "kv", "chat", "auction")
@@ -62,6 +64,16 @@ class App:
         machine_class.name = self.name
         instance: StateMachine = machine_class()
         return instance
+
+    def resolve_imports(self) -> None:
+        """Perform the imports that the state machine postpones. Only a process that runs its commands needs them.
+
+        Raises:
+            MissingImportError: One of them has failed.
+        """
+        definition = self._definition or self.find_component("state_machine", _DEFINITION_TYPES)
+        assert definition is not None
+        resolve_imports(definition)
 
     def make_model(self, *, fresh: bool = True) -> CheckerModel[Any, Any]:
         """Create the checker model, falling back to `StateMachineModel` if the application defines none.
@@ -303,6 +315,8 @@ def find_application(text: str, base_dir: Path = Path()) -> App | None:
         raise
     except (Exception, SystemExit) as error:  # The application's `__init__` has failed.
         raise describe_load_error(error, spec) from error
+    # Loading a snapshot runs the `__post_init__` of each row, which may recurse as deeply as it could in its command.
+    sys.setrecursionlimit(max(sys.getrecursionlimit(), NODE_FRAMES_MAX))
     registered = APPLICATIONS.setdefault(app.name, app)
     if registered.find_component("state_machine", _DEFINITION_TYPES) is not definition:
         raise ValueError(f"{spec}: application name {app.name} is already in use")

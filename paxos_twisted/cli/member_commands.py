@@ -172,7 +172,8 @@ def check(
     APPLICATION is the name of an installed application. `paxosctl --json status` shows the cluster's versions.
     """
     try:
-        app = find_application(application)
+        if (app := find_application(application)) is not None:
+            app.resolve_imports()
     except (ImportError, ValueError) as error:
         fail(f"{error}. Adapt {application} to this release (`paxosctl guide changelog`), or install its dependencies")
     if app is None:

@@ -34,7 +34,7 @@ _EXCLUDED_PACKAGES: Final = sys.stdlib_module_names | {
 }
 
 _IGNORED_FIELDS: Final = frozenset({"ctx", "kind", "type_comment", "simple"})
-_SKIPPED_CONDITIONS: Final = frozenset({"__name__ == '__main__'", "TYPE_CHECKING", "typing.TYPE_CHECKING"})
+SKIPPED_CONDITIONS: Final = frozenset({"__name__ == '__main__'", "TYPE_CHECKING", "typing.TYPE_CHECKING"})
 
 _Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
 
@@ -158,7 +158,7 @@ class _Module:
         if isinstance(statement, ast.Import | ast.ImportFrom):
             for name, target in self.find_imports(statement):
                 self.imports[name].append(target)
-        elif isinstance(statement, ast.If) and ast.unparse(statement.test) in _SKIPPED_CONDITIONS:
+        elif isinstance(statement, ast.If) and ast.unparse(statement.test) in SKIPPED_CONDITIONS:
             for alternative in statement.orelse:
                 self._add(alternative)
         elif names := _get_bound_names(statement):
