@@ -30,6 +30,7 @@ from paxos_twisted.apps.etcd import operations as etcd
 from paxos_twisted.apps.registry import APPLICATIONS, find_application
 from paxos_twisted.cli.export import import_rows
 from paxos_twisted.cli.point_in_time import ArchiveReplayer, RestoredState, read_backup
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted_client import RejectedError, connect
 from paxos_twisted_lab.local.cluster import LocalCluster
 
@@ -60,6 +61,7 @@ RECORDINGS = {
     "etcd": Recording("multipaxos", "etcd"),
     "kv": Recording("epaxos", "kv"),
     "custom-epaxos": Recording("epaxos", "all_rules.py"),
+    "custom-format-9": Recording("multipaxos", "format_9_rules.py"),
     "custom-multipaxos": Recording("multipaxos", "all_rules.py", is_killed=True),
     "custom-primary-backup": Recording("primary-backup", "all_rules.py"),
     "custom-upgraded": Recording("multipaxos", "all_rules.py", "all_rules_v2.py"),
@@ -218,6 +220,16 @@ class Workload:
         with suppress(RejectedError):
             operator.call(rules.grow)
         operator.call(rules.remove_padding)
+
+    def _write_to_format_9_rules(self, operator: Any, client: Any, number: int) -> None:
+        rules = sys.modules["format_9_rules"].Format9Rules
+        client.with_options(idempotency_key=f"store {number}").call(rules.store_another_class)
+        client.call(rules.store_euro, number)
+        with suppress(RejectedError):
+            operator.call(rules.catch_depth_limit)
+        if LATEST_FORMAT == 9:  # It stops the nodes of later formats.
+            with suppress(RejectedError):
+                operator.call(rules.import_missing_module)
 
 
 def upgrade(cluster: LocalCluster, workload: Workload, recording: Recording) -> None:

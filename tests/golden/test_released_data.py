@@ -62,7 +62,7 @@ class RecordedCluster:
         self.directory = directory
         self.expected = msgspec.json.decode((directory / "expected.json").read_bytes(), type=Expected)
         path = directory / "cluster.yml"
-        text = path.read_text().replace("all_rules", f"{CUSTOM_DIRECTORY}/all_rules")
+        text = re.sub(r"\w+_rules\w*\.py", lambda file: f"{CUSTOM_DIRECTORY}/{file[0]}", path.read_text())
         if installs_version_2:
             text = text.replace("all_rules.py", "all_rules_v2.py")
         address = re.compile(r"127\.0\.0\.1:\d+")
@@ -160,7 +160,6 @@ def test_forced_recovery_keeps_everything(name: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("flag", FORMAT_9_RULES)
 def test_recordings_need_each_old_rule(flag: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A flag that is added later fails here, until a recording has a command that depends on it."""
     recorded = RecordedCluster(FILES["0.5.0/custom-multipaxos"], tmp_path)
     recorded.check_directories()
     monkeypatch.setattr(rules, "LENIENT_RULES", rules.LENIENT_RULES._replace(**{flag: True}))
@@ -174,6 +173,18 @@ def test_recordings_need_each_new_rule(flag: str, tmp_path: Path, monkeypatch: p
     recorded.check_directories()
     monkeypatch.setattr(rules, "STRICT_RULES", rules.STRICT_RULES._replace(**{flag: False}))
     with pytest.raises(AssertionError):
+        recorded.check_directories()
+
+
+@pytest.mark.parametrize("flag", [flag for flag in rules.Rules._fields if flag not in FORMAT_9_RULES])
+def test_recordings_need_each_rule_that_format_9_lacks(
+    flag: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A flag that is added later fails here, until a recording has a command that depends on it."""
+    recorded = RecordedCluster(FILES["0.6.0/custom-format-9"], tmp_path)
+    recorded.check_directories()
+    monkeypatch.setattr(rules, "STRICT_RULES", rules.STRICT_RULES._replace(**{flag: True}))
+    with pytest.raises((AssertionError, ImportError)):
         recorded.check_directories()
 
 
