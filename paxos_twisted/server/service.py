@@ -28,7 +28,7 @@ from paxos_twisted.common.address import Address
 from paxos_twisted.common.portability import USES_SELECT
 from paxos_twisted.common.process import get_fd_limit
 from paxos_twisted.common.resolver import LookupResult, NameResolutionError, resolve
-from paxos_twisted.config.config import Config, ConfigError
+from paxos_twisted.config.config import Config
 from paxos_twisted.config.validation import is_loopback
 from paxos_twisted.consensus.engine import LogCorruptError
 from paxos_twisted.observability.applied_log import AppliedLog, SlotObserver
@@ -51,7 +51,6 @@ from paxos_twisted.server.services.systemd import LagProbe, SystemdNotifier, Wat
 from paxos_twisted.server.services.web_service import WebService, make_node_site
 from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.audit import AuditLog
-from paxos_twisted.statemachine.applications.imports import MissingImportError
 from paxos_twisted.statemachine.applications.versions import ApplicationVersionError, get_installed_versions
 from paxos_twisted.statemachine.effects import ReplayMismatchError
 from paxos_twisted.statemachine.replicated_state import SnapshotError, UnsupportedCommandError
@@ -104,14 +103,12 @@ def make_node(
         StoreLockedError: The data directory is in use.
         OSError: The data directory cannot be created.
         sqlite3.Error: The database cannot be created.
-        ConfigError: The configuration has no such node, or the application lacks a dependency.
+        ConfigError: The configuration has no such node.
+        MissingImportError: The application lacks a dependency.
     """
     node = config.node(node_id)
     identity = Identity(get_node_cert_path(config.cert_dir, node.id), _warn) if config.tls_enabled else None
-    try:
-        APPLICATIONS[config.shared.application].resolve_imports()
-    except MissingImportError as error:
-        raise ConfigError([str(error)]) from error
+    APPLICATIONS[config.shared.application].resolve_imports()
     if init:
         create(node.data_dir, config.shared.cluster, node.id)
     service_address = runtime_options.service_address or config.auction.service_address

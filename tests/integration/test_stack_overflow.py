@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 import pytest
 
-from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.apps.registry import APPLICATIONS, find_application
 from paxos_twisted_client import OutcomeUnknownError, connect
 from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.cluster_tools import check_output
@@ -35,9 +35,9 @@ def largest_stack() -> Iterator[None]:
 
 @patch.dict(APPLICATIONS)
 def test_replicas_agree_and_tell_the_truth(tmp_path: Path) -> None:
-    source = shutil.copy(overflowing.__file__, tmp_path)
+    application = find_application(str(shutil.copy(overflowing.__file__, tmp_path))).name
     config = "failure_detector: {timeout: 10s}\n"
-    with LocalCluster.create(tmp_path, application=str(source), extra_config=config) as cluster:
+    with LocalCluster.create(tmp_path, application=application, extra_config=config) as cluster:
         cluster.start()
         cluster.wait_ready()
         with largest_stack():

@@ -23,6 +23,7 @@ from paxos_twisted.server.daemon.log_output import LogFile
 from paxos_twisted.server.daemon.startup_report import StartupReport
 from paxos_twisted.server.net.connection_limits import DESIRED_FD_LIMIT
 from paxos_twisted.server.service import NodeService
+from paxos_twisted.statemachine.applications.imports import MissingImportError
 from paxos_twisted.storage.errors import StoreError, describe_error
 
 log = Logger()
@@ -71,7 +72,7 @@ class NodeProcess(MultiService):
         try:
             _check_installation_is_readable()
             node = self._make_node()
-        except (IdentityError, StoreError, OSError, sqlite3.Error) as error:
+        except (IdentityError, MissingImportError, StoreError, OSError, sqlite3.Error) as error:
             self._refuse(describe_error(error))
             return
         node.lifecycle.add_failure_observer(lambda reason: self._exit(EXIT_FAILED, reason))

@@ -89,11 +89,11 @@ def test_upgrade_check_reports_it(tmp_path: Path) -> None:
 
 @pytest.mark.integration
 def test_node_refuses_to_start(tmp_path: Path) -> None:
-    cluster = LocalCluster.create(tmp_path, nodes=1, application=write(tmp_path, NEEDED["lazy"]))
+    cluster = LocalCluster.create(tmp_path, nodes=1, application=find_application(write(tmp_path, NEEDED["lazy"])).name)
     result = run("paxosnode", "--config", cluster.config_path, "--node-id", 1)
     assert result.returncode != 0
-    assert "No module named 'feelib'" in result.stderr
-    assert "Traceback" not in result.stderr
+    assert "No module named 'feelib'" in result.stdout + result.stderr
+    assert "Traceback" not in result.stdout + result.stderr
 
 
 class Plugins(Application):
