@@ -76,6 +76,7 @@ class Stacks:
         self._limit_bytes = limit_bytes
         self._per_thread = threading.local()
         self._other_exceptions = 0
+        self._overflows = 0
         self._tool_id = next(each for each in _FREE_TOOL_IDS if sys.monitoring.get_tool(each) is None)
         # In the deepest frame, the stack has no room to call the observer. The wrapper is written in C, and counts
         # each attempt. An overflow is thus any attempt that the observer has not recorded as another exception.
@@ -88,9 +89,11 @@ class Stacks:
         if not isinstance(error, RecursionError):
             self._other_exceptions += 1
 
-    def count_overflows(self) -> int:
-        """Return a number that changes whenever a `RecursionError` is raised, even if it is caught."""
-        return self._observer.cache_info().misses - self._other_exceptions
+    def has_overflowed(self) -> bool:
+        """Return whether a `RecursionError` has been raised since the last call, even if it was caught."""
+        previous = self._overflows
+        self._overflows = self._observer.cache_info().misses - self._other_exceptions
+        return self._overflows != previous
 
     def get_limit(self) -> StackLimit:
         """Return the limit for this thread."""
@@ -126,6 +129,7 @@ class Stacks:
             finally:
                 threading.stack_size(outer_bytes)
                 sys.setrecursionlimit(outer_frames)
+                self.has_overflowed()  # The next caller must not take these overflows for its own.
         if errors:
             raise errors.pop()
         return results[0]

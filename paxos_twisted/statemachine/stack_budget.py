@@ -50,12 +50,12 @@ def attempt_with_small_budget[T](function: Callable[[], T]) -> T:
     """Call a function on this thread. If it returns or raises, it would do the same with any larger stack.
 
     Raises:
-        SmallBudgetExceededError: The stack has overflowed.
+        SmallBudgetExceededError: The stack has overflowed. To save time, an earlier overflow outside of any attempt
+            counts too, so a second run must be harmless.
     """
     stacks = _get_stacks()
     limit = stacks.get_limit()
     with stacks.lock:
-        overflows = stacks.count_overflows()
         outer_frames = sys.getrecursionlimit()
         try:
             try:
@@ -66,10 +66,10 @@ def attempt_with_small_budget[T](function: Callable[[], T]) -> T:
                 limit.lift()
                 sys.setrecursionlimit(outer_frames)
         except Exception:
-            if stacks.count_overflows() == overflows:
+            if not stacks.has_overflowed():
                 raise
         else:
-            if stacks.count_overflows() == overflows:
+            if not stacks.has_overflowed():
                 return result
     raise SmallBudgetExceededError
 

@@ -355,11 +355,12 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
 
     def _call_query(self, name: str, arguments: Mapping[str, Any]) -> Any:
         timer = QueryTimer(self.local_clock)
+        self._request.scope.limit(timer)
         try:
             try:
-                with self._request.scope.limit(timer):
-                    return self._call_guarded(name, self._methods[name], arguments, is_query=True)
+                return self._call_guarded(name, self._methods[name], arguments, is_query=True)
             finally:
+                self._request.scope.limit(None)
                 self.extra_cost += int(timer.elapsed_s * COST_UNITS_PER_S)  # Other work comes before the next query.
                 if timer.has_expired:  # The query may have caught the error, and returned a partial result.
                     timer.check()

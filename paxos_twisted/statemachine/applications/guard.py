@@ -93,7 +93,6 @@ class MethodGuard:
         """
         if self.has_budget or not self._scope.rules.has_stack_budget:
             return function()
-        self._depth_limit  # noqa: B018 - reading the source must not use up the budget of whichever command is first
         try:
             self.has_budget = True
             return attempt_with_small_budget(function)
@@ -104,9 +103,10 @@ class MethodGuard:
         undo()
         try:
             self.has_budget = True
-            with self._scope.limit(StackReserve()):
-                return run_with_full_budget(function)
+            self._scope.limit(StackReserve())
+            return run_with_full_budget(function)
         finally:
+            self._scope.limit(None)
             self.has_budget = False
 
     def enter(self) -> Environment:

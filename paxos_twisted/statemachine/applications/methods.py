@@ -110,6 +110,7 @@ class Signature:
         """What the schema says about the result. Data directories store the schema's digest, so it cannot change."""
         self._normalize_op = make_normalizer(self.op_type)
         self._normalize_op_strictly = make_strict_normalizer(self.op_type)
+        self._normalize_checked_op = make_strict_normalizer(self.op_type, may_narrow=True)
         self._normalize_result = make_normalizer(self.result_type)
         self._normalize_result_strictly = make_strict_normalizer(self.result_type, may_narrow=True)
         self.has_uuids = any(_get_item_class(each.part) is UUID for each in self.parameters.values())
@@ -147,6 +148,8 @@ class Signature:
             name: each.pack(arguments[name]) for name, each in self._packed_parameters.items() if name in arguments
         }
         normalize = self._normalize_op_strictly if rules.stores_values_exactly else self._normalize_op
+        if rules.keeps_classes:  # No field can be lost.
+            normalize = self._normalize_checked_op
         try:
             return normalize(self.op_type(**arguments | packed))[0]
         except INVALID_VALUE_ERRORS:

@@ -125,16 +125,10 @@ class MethodScope(Scope):
         self.is_read_only = False
         self.checks_reads = self.checks_writes = self.allowance is not None
 
-    @contextmanager
-    def limit(self, allowance: Allowance) -> Iterator[None]:
-        """Check an allowance at each access within a block."""
+    def limit(self, allowance: Allowance | None) -> None:
+        """Check an allowance at each access from now on, or stop doing so."""
         self.allowance = allowance
-        self.checks_reads = self.checks_writes = True
-        try:
-            yield
-        finally:
-            self.allowance = None
-            self.enter(self.method, self.keys, self.is_read_only)
+        self.enter(self.method, self.keys, self.is_read_only)
 
     def check_key(self, table: ScopedTable, key: Any) -> None:
         if self.allowance is not None:

@@ -122,7 +122,6 @@ class RowSchema:
         self._normalize_strictly = make_strict_normalizer(wire_type)
         self._normalize_checked = make_strict_normalizer(wire_type, may_narrow=True)  # No field can be lost by then.
         self._has_datetime_keys = any(part.cls is datetime for _, part in walk(key.part))
-        self._plain_key_class = key.part.cls if key.part.cls not in (tuple, datetime) else None
 
     def extend(self, newer: RowSchema) -> RowSchema:
         """Return a schema like `newer` that also accepts the rows of this one."""
@@ -163,14 +162,13 @@ class RowSchema:
 
     def validate_deletion(self, table: _Owner, key: Any, row: Any) -> None:
         """Raise `TypeError` for a key such as 1.0, which equals the stored one but has another class."""
-        if type(key) is not self._plain_key_class:
+        if self._has_datetime_keys or not self.key.is_plainly_valid(key):
             self.validate(table, key, row, LENIENT_RULES)  # The row may predate the current rules.
 
     def check_missing_key(self, table: _Owner, key: Any) -> None:
         """Raise `TypeError` if a key was not found because of its type. None is no key, as in an empty field."""
-        if not (
-            type(key) is self._plain_key_class or key is None or _is_comparable(self.key.part, key, is_bound=False)
-        ):
+        is_plain = self.key.is_plainly_valid(key) and not self._has_datetime_keys
+        if not (is_plain or key is None or _is_comparable(self.key.part, key, is_bound=False)):
             raise TypeError(
                 f"the keys of table {table.name!r} are of type {type_repr(self.key.part.annotation)}, so the "
                 f"lookup of {key!r}{describe_method(table.scope)} can never find a row"

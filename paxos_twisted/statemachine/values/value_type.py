@@ -4,11 +4,12 @@ A value arrives as its own class, or it is refused. The encoding alone cannot en
 `UUID` and its text, for a list and a tuple, and for any two classes with fields of the same types.
 """
 
-from collections.abc import Container
+from collections.abc import Callable, Container
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property
+from operator import attrgetter
 from types import BuiltinFunctionType, NoneType
 from typing import Any, Final
 from uuid import UUID
@@ -26,7 +27,17 @@ from paxos_twisted.statemachine.values.normalizers import (
     make_normalizer,
     make_strict_normalizer,
 )
-from paxos_twisted.statemachine.values.parts import Alternatives, Entries, Fields, Items, Part, Scalar, Untyped, walk
+from paxos_twisted.statemachine.values.parts import (
+    Alternatives,
+    Entries,
+    Fields,
+    Items,
+    Part,
+    Positions,
+    Scalar,
+    Untyped,
+    walk,
+)
 
 INVALID_VALUE_ERRORS: Final = (TypeError, ValueError, OverflowError, msgspec.ValidationError)
 """What a normalizer raises."""
@@ -60,7 +71,8 @@ class ValueType:
         """The type with which msgspec decodes the values."""
         self.is_native = wire_types.is_native(self.part)
         """Whether `pack` and `unpack` return their argument."""
-        self._exact_class = self.part.cls if type(self.part) is Scalar else None
+        self.is_plainly_valid = _make_shortcut(self.part)
+        """Return True for most valid values of simple types, several times faster than `check`."""
 
     def check(self, value: Any, extensions: Container[type] = ()) -> None:
         """Check the class of a value and of everything in it.
@@ -73,7 +85,7 @@ class ValueType:
             TypeError: Something has another class than the declared one.
             LimitError: The value is nested too deeply.
         """
-        if type(value) is not self._exact_class and (found := _find_mismatch(self.part, value, extensions, 0)):
+        if not self.is_plainly_valid(value) and (found := _find_mismatch(self.part, value, extensions, 0)):
             raise TypeError(f"`{self.name}{found[0]}` {found[1]}")
 
     def pack(self, value: Any) -> Any:
@@ -165,6 +177,18 @@ def _check_decodable(path: str, part: Part) -> None:
 
 
 # Values
+
+
+def _make_shortcut(part: Part) -> Callable[[Any], bool]:
+    cls = part.cls
+    if type(part) is Scalar:
+        return lambda value: type(value) is cls
+    inner = list(part.list_parts())
+    if type(part) not in (Fields, Positions) or len(inner) < 2 or any(type(each) is not Scalar for _, each in inner):
+        return lambda value: False
+    classes = tuple(each.cls for _, each in inner)
+    get_items = tuple if type(part) is Positions else attrgetter(*(name for name, _ in inner))
+    return lambda value: type(value) is cls and tuple(map(type, get_items(value))) == classes
 
 
 def _find_mismatch(part: Part, value: Any, extensions: Container[type], depth: int) -> tuple[str, str] | None:
