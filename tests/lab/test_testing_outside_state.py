@@ -227,3 +227,11 @@ def test_changes_by_the_test_are_accepted_and_hide_nothing(load: Load) -> None:
         module.Shop.opened = 1
         cluster.call(module.Shop.buy, "tea")
         cluster.call(module.Shop.buy, "rum")
+
+
+def test_isinstance_of_an_abstract_class_is_no_state(load: Load) -> None:
+    module = load(
+        "import abc\nclass Event(abc.ABC): pass\nclass Booked(Event): pass", "isinstance(name, Booked | Event)"
+    )
+    with testing.cluster(module.Shop, replay=False) as cluster:
+        cluster.call(module.Shop.buy, "tea")

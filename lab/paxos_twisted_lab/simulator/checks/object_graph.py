@@ -301,6 +301,8 @@ def _are_equal(old: Any, new: Any) -> bool:
 
 def _is_bookkeeping(name: object) -> bool:
     """Return whether a name is reserved for Python and libraries, such as `__warningregistry__` or `_member_map_`."""
+    if name == "_abc_impl":  # `isinstance` caches its answers there, for an abstract base class or a protocol.
+        return True
     return isinstance(name, str) and len(name) > 2 and name.startswith("_") and name.endswith("_")
 
 
