@@ -39,7 +39,9 @@ NEEDED = {
     "submodule": "lazy import json.feelib\ndef gross(amount):\n    return json.feelib.add(amount)",
     "missing name": "def gross(amount):\n    from json import feelib",
     "in a function": "def fee():\n    import feelib\ndef gross(amount):\n    return fee()",
-    "any exception": "def gross(amount):\n    try:\n        import feelib\n    except Exception:\n        return 0",
+    "any exception": "def gross():\n    try:\n        import feelib\n        feelib.add()\n    except Exception: pass",
+    "raises": "def gross(x):\n    try:\n        import feelib\n    except ImportError:\n        raise ValueError",
+    "method": "class Fee:\n    def add(self):\n        import feelib\ndef gross(amount):\n    return Fee().add()",
 }
 
 NOT_NEEDED = {
@@ -47,6 +49,10 @@ NOT_NEEDED = {
     "unused function": "def serve():\n    import feelib\ndef gross(amount):\n    return amount",
     "script": "def gross(amount):\n    return amount\nif __name__ == '__main__':\n    import feelib",
     "other branch": "if False:\n    import feelib\ndef gross(amount):\n    return amount or feelib",
+    "fallback": "def gross(amount):\n    try:\n        import feelib\n    except Exception:\n        import json",
+    "platform": "import sys\ndef gross(amount):\n    if sys.platform == 'win32':\n        import feelib",
+    "unused method": "class Fee:\n    def show(self):\n        import feelib\ndef gross(amount):\n    return Fee()",
+    "its name": "lazy import feelib\nclass Fee:\n    def show(self):\n        feelib\ndef gross(x):\n    return Fee()",
     "optional": "def gross(amount):\n    try:\n        import feelib\n    except ImportError:\n        return 0",
 }
 
