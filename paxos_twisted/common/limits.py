@@ -375,6 +375,12 @@ NESTING_MAX: Final = 32
 VALUE_NESTING_MAX: Final = 100
 """Maximum depth of arrays and maps in a row, an event or a result. Python's own limit differs between replicas."""
 
+DECIMAL_EXPONENT_MAX: Final = 10_000
+"""The exponent in scientific notation, positive or negative, from which a `Decimal` argument is refused.
+
+Otherwise, formatting the short argument "1e999999999999" would exhaust the memory of every node.
+"""
+
 CALL_DEPTH_MAX: Final = 200
 """Maximum number of nested calls of an application's own functions in a command."""
 

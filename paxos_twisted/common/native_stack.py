@@ -24,6 +24,13 @@ _FREE_TOOL_IDS: Final = (4, 3)
 """The IDs that `sys.monitoring` does not set aside for debuggers, coverage, profilers or optimizers."""
 
 
+def is_stack_overflow(error: BaseException) -> bool:
+    """Return whether an exception reports an exhausted stack. Python's parser, as in `ast.parse`, has its own."""
+    if type(error) is MemoryError:
+        return any(type(text) is str and text.startswith("Parser stack overflowed") for text in error.args)
+    return isinstance(error, RecursionError)
+
+
 class StackLimit:
     """A limit on the native stack of the thread that creates it.
 
@@ -86,11 +93,11 @@ class Stacks:
         sys.monitoring.set_events(self._tool_id, sys.monitoring.events.RAISE)
 
     def _observe(self, code: CodeType, offset: int, error: BaseException) -> None:
-        if not isinstance(error, RecursionError):
+        if not is_stack_overflow(error):
             self._other_exceptions += 1
 
     def has_overflowed(self) -> bool:
-        """Return whether a `RecursionError` has been raised since the last call, even if it was caught."""
+        """Return whether a stack has overflowed since the last call, even if the exception was caught."""
         previous = self._overflows
         self._overflows = self._observer.cache_info().misses - self._other_exceptions
         return self._overflows != previous

@@ -7,6 +7,7 @@ from typing import Final, Self
 import msgspec
 
 from paxos_twisted.common.limits import QUERY_SECONDS_MAX
+from paxos_twisted.common.native_stack import is_stack_overflow
 from paxos_twisted.statemachine.rules import Rules
 
 _FRAMES_MAX: Final = 50
@@ -88,12 +89,13 @@ def reraise_if_local(error: Exception, rules: Rules) -> None:
     exception must not stop it, because the same command would then stop every node, also after a restart. That includes
     most uses of `OSError`: `datetime.fromtimestamp` raises one for a large number, and `ZoneInfo` for a long name.
     """
-    if (
-        isinstance(error, MemoryError)
-        or (isinstance(error, OSError) and type(error.errno) is int and error.errno in _HOST_ERRORS)
-        or (isinstance(error, ImportError) and rules.distrusts_host)
-        or (isinstance(error, RecursionError) and not rules.has_stack_budget)
-    ):
+    if is_stack_overflow(error):
+        is_local = not rules.has_stack_budget
+    elif isinstance(error, OSError):
+        is_local = type(error.errno) is int and error.errno in _HOST_ERRORS
+    else:
+        is_local = isinstance(error, MemoryError) or (isinstance(error, ImportError) and rules.distrusts_host)
+    if is_local:
         raise error
 
 
@@ -104,7 +106,7 @@ def may_differ_elsewhere(error: Exception, rules: Rules) -> bool:
     `OSError` may concern a file that only some hosts have. The comparison of states stops a node that does differ.
     """
     is_from_system = isinstance(error, SystemError) or (isinstance(error, OSError) and type(error.errno) is int)
-    return isinstance(error, RecursionError) or (is_from_system and rules.distrusts_host)
+    return is_stack_overflow(error) or (is_from_system and rules.distrusts_host)
 
 
 def describe_for_caller(error: Exception) -> str:

@@ -18,6 +18,7 @@ indexed on the node's own stack. And `repr` takes quadratic time in the depth, w
 """
 
 import operator
+import re
 import sys
 from collections.abc import Callable
 from functools import cache
@@ -74,9 +75,32 @@ def attempt_with_small_budget[T](function: Callable[[], T]) -> T:
     raise SmallBudgetExceededError
 
 
+def run_with_small_budget[T](function: Callable[[], T]) -> T:
+    """Call a function that only one node runs and that gets no second chance, such as the check of a request.
+
+    Raises:
+        SmallBudgetExceededError: The stack has overflowed during this call.
+    """
+    _get_stacks().has_overflowed()
+    return attempt_with_small_budget(function)
+
+
 def run_with_full_budget[T](function: Callable[[], T]) -> T:
     """Call a function with the stack that defines a command's outcome."""
-    return _get_stacks().run_on_new_stack(function, STACK_BYTES_MAX, STACK_FRAMES_MAX)
+    forget_patterns()
+    try:
+        return _get_stacks().run_on_new_stack(function, STACK_BYTES_MAX, STACK_FRAMES_MAX)
+    finally:
+        forget_patterns()
+
+
+def forget_patterns() -> None:
+    """Empty the cache of `re`. Call this after an application's code has run with more than the small budget.
+
+    Compiling a pattern recurses for each nested group, but finding it in the cache does not. A replica that had cached
+    a deep pattern would accept a command that overflows on the others.
+    """
+    re.purge()
 
 
 class StackReserve:

@@ -1,8 +1,10 @@
 """An application whose commands recurse to a depth that the caller chooses, in each way that Python offers."""
 
+import ast
 import copy
 import json
 import re
+from contextlib import suppress
 from typing import Any
 
 from paxos_twisted.api import Application, Rejected, Table, command, query
@@ -47,6 +49,8 @@ def recurse(way: str, depth: int) -> object:
             return json.loads("[" * depth + "]" * depth)
         case "re":
             return re.compile("(" * depth + ")" * depth)
+        case "ast":
+            return ast.parse("-" * depth + "1")
         case "copy":
             return copy.deepcopy(nest(depth))
         case "repr":
@@ -83,6 +87,16 @@ class Overflowing(Application):
     @command
     def write_deeply(self, depth: int) -> None:
         Writer(self.rows)[depth]
+
+    @command
+    def write_until_overflow(self) -> None:
+        write = lambda depth: (self.rows.update({-1: depth}), write(depth + 1))  # noqa: E731 - it must have no name
+        with suppress(RecursionError):
+            write(0)
+
+    @query
+    def look(self, way: str, depth: int) -> None:
+        recurse(way, depth)
 
     @command
     def run_later(self, key: int, way: str, depth: int) -> None:

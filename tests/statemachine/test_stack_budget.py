@@ -5,6 +5,7 @@ import operator
 import sys
 from bisect import bisect_left
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -16,6 +17,7 @@ from paxos_twisted.protocol.client import OutcomeUnknown, make_reply
 from paxos_twisted.protocol.command import Command, TimedCommand
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.rules import STRICT_FORMAT
+from paxos_twisted.statemachine.stack_budget import run_with_full_budget
 from tests.statemachine.applications.test_application import T0, Replica
 from tests.statemachine.helpers import UNCERTAIN
 from tests.statemachine.overflowing import WAYS, Overflowing
@@ -43,6 +45,25 @@ def test_limit_is_the_same_from_any_caller_and_in_optimized_code(way: str) -> No
         assert from_depth(frames, lambda: replica.call(Overflowing.run, 2, way, limit)) == UNCERTAIN
         assert from_depth(frames, lambda: replica.call(Overflowing.run_and_catch, way, limit - 1)) is None
     assert replica.app.rows[2] == 3, "each success counts once, although its first attempt has overflowed"
+
+
+def test_optimizing_a_call_does_not_move_the_limit() -> None:
+    def overflows(depth: int) -> bool:
+        with suppress(RecursionError):
+            return not json.loads("[" * depth + "]" * depth)
+        return True
+
+    class Probe:
+        def __getitem__(self, depths: range) -> int:
+            return bisect_left(depths, True, key=overflows)
+
+    def find_limit(depths: range = range(2, TOO_DEEP)) -> int:
+        return Probe()[depths]  # Once this has run often, the call takes no native stack.
+
+    cold = run_with_full_budget(find_limit)
+    for _ in range(1000):
+        find_limit(range(0))
+    assert run_with_full_budget(find_limit) == cold < TOO_DEEP - 2
 
 
 def test_caught_overflow_is_the_command_s_own_affair() -> None:
@@ -85,6 +106,25 @@ def test_overflow_within_a_write_leaves_the_index_and_the_size_intact(frames: in
     assert from_depth(frames, lambda: replica.call(Overflowing.write_deeply, STACK_FRAMES_MAX)) == UNCERTAIN
     assert list(replica.app.by_value.scan()) == [(-1 - depth, depth) for depth in range(50)]
     assert replica.state.measure_size() == replica.restore().state.measure_size()
+
+
+def test_command_that_catches_an_overflow_has_left_no_write_half_done() -> None:
+    replica = Replica(Overflowing)
+    assert replica.call(Overflowing.write_until_overflow) is None
+    assert replica.call(Overflowing.run, 0, "json", 1) is None
+    restored = replica.restore()
+    assert list(replica.app.by_value.scan()) == list(restored.app.by_value.scan())
+    assert replica.state.measure_size() == restored.state.measure_size()
+
+
+def test_overflow_of_the_parser_is_an_overflow_too() -> None:
+    assert Replica(Overflowing).call(Overflowing.run, 0, "ast", 10_000) == UNCERTAIN
+
+
+def test_query_cannot_cache_a_pattern_that_commands_cannot_compile() -> None:
+    replica = Replica(Overflowing)
+    replica.call(Overflowing.look, "re", 2100)
+    assert replica.call(Overflowing.run, 0, "re", 2100) == UNCERTAIN
 
 
 def test_overflow_stops_the_node_in_format_9() -> None:

@@ -120,7 +120,10 @@ class Codec:
         signature = interface.find(method)
         if interface.options[signature.name].is_internal:
             raise TypeError(f"{signature.name} is internal, so only a timer can run it")
-        return signature.make_op(args, kwargs)
+        op = signature.make_op(args, kwargs)
+        if problem := signature.describe_extreme_decimal(op):
+            raise TypeError(f"invalid arguments for {signature.name}: {problem}")
+        return op
 
     def find_topic(self, name: str) -> Topic[Any]:
         """Return a topic of the application.

@@ -31,6 +31,7 @@ from paxos_twisted.server.clients.interfaces import (
 )
 from paxos_twisted.statemachine.applications.adapter import get_contract
 from paxos_twisted.statemachine.optional import Watchable, get_topics, has_nested_operations
+from paxos_twisted.statemachine.stack_budget import SmallBudgetExceededError, run_with_small_budget
 from paxos_twisted.statemachine.state_machine import StateMachine, get_cost_function, get_union_members
 
 ENVELOPE_DEPTH = 3
@@ -93,10 +94,19 @@ class RequestCodec:
     def _decode_and_check(self, payload: bytes) -> Any:
         if self._is_nested:
             check_nesting(payload, NESTING_MAX + ENVELOPE_DEPTH)
-        message = self._decode(payload)
+        message = self._decode_with_budget(self._decode, payload)
         if self._checks_calls and _list_calls(message):
             self._check_calls(_envelope_decoder.decode(payload), is_json=False)
         return message
+
+    def _decode_with_budget(self, decode: Callable[[bytes], Any], data: bytes) -> Any:
+        """Decode a frame whose arguments may have a `__post_init__`, which other nodes will run on their own stacks."""
+        if not self._checks_calls:
+            return decode(data)
+        try:
+            return run_with_small_budget(partial(decode, data))
+        except SmallBudgetExceededError:
+            raise msgspec.ValidationError("an argument raised RecursionError") from None
 
     @cached_property
     def _decode_json(self) -> Callable[[bytes], Any]:
@@ -104,7 +114,7 @@ class RequestCodec:
 
     def decode_json(self, line: bytes) -> Any:
         """Decode a line of JSON. It is checked here, because its conversion to msgpack would hide dropped fields."""
-        message = self._decode_json(line)
+        message = self._decode_with_budget(self._decode_json, line)
         if self._checks_calls and _list_calls(message):
             self._check_calls(_json_envelope_decoder.decode(line), is_json=True)
         return message

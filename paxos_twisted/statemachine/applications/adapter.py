@@ -74,6 +74,7 @@ from paxos_twisted.statemachine.optional import (
     UsesLocalClock,
 )
 from paxos_twisted.statemachine.rules import LENIENT_RULES, get_rules
+from paxos_twisted.statemachine.stack_budget import forget_patterns, run_with_small_budget
 from paxos_twisted.statemachine.state_machine import Footprint, StateMachine, get_union_members
 from paxos_twisted.statemachine.tables.index import ABSENT, ByteCounter
 from paxos_twisted.statemachine.tables.row_validation import InvalidRow, RowValidator
@@ -270,6 +271,7 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         self._format = format_version
         self._request.scope.rules = rules = get_rules(format_version)
         self.indirect_tables.follow_rules()
+        self._forget_patterns()  # The previous format may have had no budget.
         if self._initial_writes and not rules.runs_upgrade_hooks:
             # A replay from the first slot would otherwise start with rows that the old format never had.
             self._undo_initial_writes()
@@ -294,9 +296,11 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         request = self._request
         request.time_ms = self.time_ms
         request.user_id = extract_user_id(client)
-        if self._guard is None or type(op) in self.read_types:  # A query runs on one replica, so any stack will do.
+        if self._guard is None:
             return self._run(op)
-        return self._run_with_budget(partial(self._run, op))
+        # A query needs the budget too, or it could leave something in a library's cache that no command can compute.
+        undo = (lambda: None) if type(op) in self.read_types else self._roll_back
+        return self._guard.run_with_budget(partial(self._run, op), undo)
 
     def _run_with_budget[T](self, function: Callable[[], T]) -> T:
         if self._guard is None:
@@ -508,6 +512,11 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         with self._observing("rebuild_indexes"):
             self.application.rebuild_indexes()
         attributes["_on_assignment"] = self._check_assignment
+        self._forget_patterns()  # This also follows the loading of a snapshot, which runs each `__post_init__`.
+
+    def _forget_patterns(self) -> None:
+        if self._guard is not None and not self._guard.has_budget:
+            forget_patterns()
 
     @contextmanager
     def _observing(self, hook: str, keys: tuple[Any, ...] | None = None, *, may_write: bool = False) -> Iterator[None]:
@@ -593,6 +602,7 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         request.scope.method = "on_recovery"
         with self._guarding("on_recovery"):
             self.application.on_recovery()
+        self._forget_patterns()
 
     def on_import(self) -> None:
         self.application.on_import()
@@ -648,12 +658,13 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
 
     def cost(self, op: Any) -> int:
         cost = 1 if type(op) is FireTimer else self._handlers[type(op)].options.cost
-        if type(cost) is int:
+        if isinstance(cost, int):
             return cost
         signature = self._handlers[type(op)].signature
         try:
             call = op if signature.is_flat else signature.op_type(**signature.get_arguments(signature.copy_op(op)))
-            return min(max(int(cost(call)), 1), COST_MAX)  # type: ignore[operator]
+            estimate = cost(call) if self._guard is None else run_with_small_budget(partial(cost, call))
+            return min(max(int(estimate), 1), COST_MAX)
         except Exception as error:
             self.on_failure(ApplicationFailed.from_exception("propose", error, op))
             return 1

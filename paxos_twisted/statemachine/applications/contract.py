@@ -11,7 +11,7 @@ from msgspec import inspect
 from paxos_twisted.protocol.schema import Schema, compute_digest, find_mismatch
 from paxos_twisted.statemachine.applications.methods import Interface, Signature
 from paxos_twisted.statemachine.applications.permission_templates import PermissionTemplate, escape_braces
-from paxos_twisted.statemachine.stack_budget import SmallBudgetExceededError, attempt_with_small_budget
+from paxos_twisted.statemachine.stack_budget import SmallBudgetExceededError, run_with_small_budget
 from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.statemachine.topics import TopicDirectory
 from paxos_twisted.statemachine.values.normalizers import decode_untyped
@@ -49,7 +49,9 @@ class Contract:
         self._public = {each.tag: each for each in signatures if not interface.options[each.name].is_internal}
         self._internal = [each for each in signatures if each.tag not in self._public]
         self._op_infos = {tag: inspect.type_info(signature.op_type) for tag, signature in self._public.items()}
-        self.checks_calls = bool(later_members) or not all(signature.is_flat for signature in self._public.values())
+        self.checks_calls = bool(later_members) or any(
+            each.has_decimals or not each.is_flat for each in self._public.values()
+        )
         """Whether `describe_invalid_call` can object to a call that has been decoded."""
 
     @cached_property
@@ -107,10 +109,14 @@ class Contract:
             return ""
         try:
             # A `__post_init__` that only just fits into this stack could overflow that of a node that decodes the log.
-            attempt_with_small_budget(partial(decode, encoded, type=signature.op_type))
+            op = run_with_small_budget(partial(decode, encoded, type=signature.op_type))
             untyped = decode(encoded) if is_json else decode_untyped(encoded)
             info = self._op_infos[tag]
-            problem = find_excess(info, untyped) or find_member(info, untyped, self._later_members)
+            problem = (
+                find_excess(info, untyped)
+                or find_member(info, untyped, self._later_members)
+                or signature.describe_extreme_decimal(op)
+            )
         except msgspec.ValidationError as error:
             problem = signature.explain(error)
         except msgspec.DecodeError:

@@ -11,6 +11,7 @@ match.
 import inspect
 import string
 from collections.abc import Callable, Container, Iterator, Mapping
+from decimal import Decimal
 from typing import Any, ClassVar, Final, Union, get_type_hints
 from uuid import UUID
 
@@ -18,6 +19,7 @@ import msgspec
 from msgspec.structs import asdict
 
 from paxos_twisted.common.caching import cache_by_class
+from paxos_twisted.common.limits import DECIMAL_EXPONENT_MAX
 from paxos_twisted.statemachine.applications.application import (
     OPTIONS_ATTRIBUTE,
     Application,
@@ -29,7 +31,7 @@ from paxos_twisted.statemachine.failures import LimitError
 from paxos_twisted.statemachine.rules import LATEST_RULES, Rules
 from paxos_twisted.statemachine.state_machine import get_union_members
 from paxos_twisted.statemachine.tables.table_schema import is_immutable
-from paxos_twisted.statemachine.values.normalizers import make_normalizer, make_strict_normalizer
+from paxos_twisted.statemachine.values.normalizers import list_leaves, make_normalizer, make_strict_normalizer
 from paxos_twisted.statemachine.values.parts import Entries, Fields, Items, Part, walk
 from paxos_twisted.statemachine.values.value_type import INVALID_VALUE_ERRORS, ValueType, check_default, get_value_type
 
@@ -115,6 +117,8 @@ class Signature:
         self._normalize_result_strictly = make_strict_normalizer(self.result_type, may_narrow=True)
         self.has_uuids = any(_get_item_class(each.part) is UUID for each in self.parameters.values())
         """Whether an argument is a `UUID`, or a sequence of them."""
+        self.has_decimals = any(part.cls is Decimal for each in self.parameters.values() for _, part in walk(each.part))
+        """Whether an argument can contain a `Decimal`."""
         self.is_flat = all(_is_flat(each.part) for each in self.parameters.values())
         """Whether the arguments are immutable, and cannot be nested deeper than their annotations."""
 
@@ -157,6 +161,14 @@ class Signature:
                 if explanation := self.parameters[name].explain(value):
                     raise TypeError(explanation) from None
             raise
+
+    def describe_extreme_decimal(self, op: Any) -> str:
+        """Return which argument of a decoded operation exceeds `DECIMAL_EXPONENT_MAX`, or ""."""
+        for name, argument in asdict(op).items() if self.has_decimals else ():
+            for value in list_leaves(argument):
+                if type(value) is Decimal and value.is_finite() and abs(value.adjusted()) >= DECIMAL_EXPONENT_MAX:
+                    return f"`{name}` has a Decimal whose exponent exceeds the limit of {DECIMAL_EXPONENT_MAX}"
+        return ""
 
     def get_arguments(self, op: Any) -> dict[str, Any]:
         """Return the arguments of an operation by name, with their declared classes."""

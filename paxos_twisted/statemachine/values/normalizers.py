@@ -4,7 +4,7 @@ A replica that has applied a command must hold the same value as one that has lo
 """
 
 import dataclasses
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import date
 from math import isnan
 from types import FunctionType
@@ -144,15 +144,20 @@ def decode_untyped(encoded: bytes) -> Any:
 
 def _check_fixed_encoding(value: Any) -> None:
     """Raise `TypeError` or `ValueError` if an encodable value contains a set or NaN."""
+    for leaf in list_leaves(value):
+        if isinstance(leaf, set | frozenset):
+            raise TypeError("the order of a set differs between replicas; use sorted()")
+        if isinstance(leaf, float) and isnan(leaf):
+            raise ValueError("the encoding of NaN differs between processors; use None")
+
+
+def list_leaves(value: Any) -> Iterator[Any]:
+    """Yield what an encodable value contains apart from containers, strings, integers and bytes. A set is a leaf."""
     pending = [value]
     while pending:
         match part := pending.pop():
             case str() | int() | bytes():
                 pass
-            case set() | frozenset():
-                raise TypeError("the order of a set differs between replicas; use sorted()")
-            case float() if isnan(part):
-                raise ValueError("the encoding of NaN differs between processors; use None")
             case list() | tuple():
                 pending += part
             case dict() | frozendict():
@@ -161,3 +166,5 @@ def _check_fixed_encoding(value: Any) -> None:
                 pending += msgspec.structs.astuple(part)
             case _ if dataclasses.is_dataclass(part):
                 pending += (getattr(part, field.name) for field in dataclasses.fields(part))
+            case _:
+                yield part

@@ -9,6 +9,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
+from enum import Enum
 from itertools import chain, count, repeat
 from typing import Any, Final, NamedTuple
 
@@ -127,7 +128,14 @@ class Alternatives(Part):
         for member in self.members:
             if type(value) is member.cls:
                 return member
-        return next((member for member in self.members if member.accepts(value, extensions)), None)
+        members = self.members
+        # msgspec would decode an integer as whichever of these it prefers, so it cannot stand for one of them.
+        if (
+            type(value) is int
+            and sum(isinstance(each, Scalar) and issubclass(each.cls, float | Decimal | Enum) for each in members) > 1
+        ):
+            members = tuple(each for each in members if isinstance(each, Constants))
+        return next((member for member in members if member.accepts(value, extensions)), None)
 
     def accepts(self, value: Any, extensions: Container[type] = ()) -> bool:
         return self.select(value, extensions) is not None

@@ -1,5 +1,6 @@
 """The types that an application can declare, and the messages about those that it cannot."""
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -8,15 +9,18 @@ from pathlib import Path
 from typing import Annotated, Any
 from uuid import UUID
 
+import msgspec
 import pytest
 
 from paxos_twisted.api import Application, Message, Meta, Record, Rejected, Table, Topic, command, query, replace
 from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.protocol.command import Command
+from paxos_twisted.server.clients.codec import RequestCodec
 from paxos_twisted.statemachine.rules import STRICT_FORMAT
 from paxos_twisted_client import DeclinedError, RejectedError
 from paxos_twisted_lab import testing
 from tests.statemachine.applications.test_application import T0, Replica
-from tests.statemachine.values.generated import define_echo, is_identical
+from tests.statemachine.values.generated import Level, define_echo, is_identical
 
 
 @dataclass(frozen=True)
@@ -185,6 +189,8 @@ def test_interface_and_number_accept_what_stands_for_them(annotation: Any, value
         (Event, Canceled(7), r"` is Canceled, but must be Event.*declare the union Event \| Canceled"),
         (Payment, Refund("ann", "bob"), "` is Refund, but must be Payment"),
         (Decimal, 1.5, "` is float, but must be Decimal"),
+        (float | Decimal, 2**60 + 1, "` is int, but must be float or Decimal"),
+        (Level | Decimal, 1, "` is int, but must be Level or Decimal"),
         (float, 2**53 + 1, "` is int, but must be float"),
         (str, datetime(2027, 1, 9), "` is datetime, but must be str"),
         (tuple[Payment, ...], (Payment("a", UUID(int=1)),), r"\[0\]\.target` is UUID, but must be str"),
@@ -289,3 +295,33 @@ def test_initial_row_of_another_class_is_an_obstacle_to_format_10() -> None:
     installed = Replica(Prices).state.installed_versions
     assert installed.describe_obstacle(1, 1, STRICT_FORMAT) == ""
     assert "`row` is float, but must be Decimal" in installed.describe_obstacle(1, 1, LATEST_FORMAT)
+
+
+@dataclass(frozen=True)
+class Validated:
+    pattern: str
+
+    def __post_init__(self) -> None:
+        re.compile(self.pattern)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "valid", "hostile", "message"),
+    [
+        (Decimal, "1e9999", "1e999999999999999", "exponent exceeds the limit"),
+        (Versioned[Decimal], {"value": "0.01"}, {"value": "0e-999999999999"}, "exponent exceeds the limit"),
+        (Validated, {"pattern": "(a)"}, {"pattern": "(" * 400 + ")" * 400}, "RecursionError"),
+    ],
+)
+def test_node_keeps_a_dangerous_argument_out_of_the_log(
+    annotation: Any, valid: Any, hostile: Any, message: str
+) -> None:
+    codec = RequestCodec(
+        Replica(define_echo(annotation, [], is_stored=False)).state.application, supports_read_index=True
+    )
+    codec.decode(codec.encode(Command(1, -1, 1, 1, ["receive", valid])))
+    frame = codec.encode(Command(1, -1, 1, 1, ["receive", hostile]))
+    with pytest.raises(msgspec.ValidationError, match=message):
+        codec.decode(frame)
+    [(_, rejection)], _ = codec.remove_unsupported_calls(frame)
+    assert message in rejection.detail
