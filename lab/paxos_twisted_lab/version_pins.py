@@ -61,7 +61,7 @@ def _parse(pin: str) -> dict[ApplicationVersion, dict[str, str]]:
         raise TypeError(f"the pin must be a string, such as the text of a file, got {pin!r}")
     versions: dict[ApplicationVersion, dict[str, str]] = {}
     definitions = None
-    for line in filter(None, map(str.strip, pin.splitlines())):
+    for line in filter(None, map(str.strip, pin.removeprefix("\N{BYTE ORDER MARK}").splitlines())):
         if match := _VERSION.fullmatch(line):
             definitions = versions[ApplicationVersion(int(match[1]), match[2], match[3])] = {}
         elif definitions is not None and (match := _DEFINITION.fullmatch(line)):

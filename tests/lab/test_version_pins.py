@@ -87,3 +87,7 @@ def test_every_pinned_version_is_checked(check: Check) -> None:
 @pytest.mark.parametrize("text", ["", " \n", "TODO", "0123abcd pinned.Tally", "version 1"])
 def test_pin_without_a_version_fails(check: Check, text: str) -> None:
     assert re.match("the pin (of Tally is empty|has the invalid line)", check(DEPLOYED, text))
+
+
+def test_pin_may_be_saved_with_a_bom_and_crlf(check: Check, pin: str) -> None:
+    assert check(DEPLOYED, "\N{BYTE ORDER MARK}" + pin.replace("\n", "\r\n")) == ""
