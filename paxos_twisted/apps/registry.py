@@ -69,7 +69,7 @@ class App:
         """Perform the imports that the state machine postpones. Only a process that runs its commands needs them.
 
         Raises:
-            ValueError: One of them has failed.
+            MissingImportError: One of them has failed.
         """
         definition = self._definition or self.find_component("state_machine", _DEFINITION_TYPES)
         assert definition is not None

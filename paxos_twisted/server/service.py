@@ -104,7 +104,7 @@ def make_node(
         OSError: The data directory cannot be created.
         sqlite3.Error: The database cannot be created.
         ConfigError: The configuration has no such node.
-        MissingImportError: The application lacks a dependency.
+        ValueError: The application lacks a dependency.
     """
     node = config.node(node_id)
     identity = Identity(get_node_cert_path(config.cert_dir, node.id), _warn) if config.tls_enabled else None
