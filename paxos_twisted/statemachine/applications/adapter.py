@@ -73,7 +73,7 @@ from paxos_twisted.statemachine.optional import (
     Upgradable,
     UsesLocalClock,
 )
-from paxos_twisted.statemachine.rules import LENIENT_RULES, get_rules
+from paxos_twisted.statemachine.rules import LENIENT_RULES, Rules, get_rules
 from paxos_twisted.statemachine.stack_budget import forget_patterns, run_with_small_budget
 from paxos_twisted.statemachine.state_machine import Footprint, StateMachine, get_union_members
 from paxos_twisted.statemachine.tables.index import ABSENT, ByteCounter
@@ -175,6 +175,7 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         self._later_members = find_later_members(self.definition)
         self._hidden_members = HiddenMembers(self._later_members)
         self._guard = MethodGuard(self.definition, request.scope) if is_custom(self.definition) else None
+        request.scope.rules = self._select_rules(LATEST_FORMAT)
         construction = ConstructionScope()
         with constructing(construction), self._hidden_members.hide():
             self.application = self.definition()
@@ -269,13 +270,18 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
     @format.setter
     def format(self, format_version: int) -> None:
         self._format = format_version
-        self._request.scope.rules = rules = get_rules(format_version)
+        self._request.scope.rules = rules = self._select_rules(format_version)
         self.indirect_tables.follow_rules()
         self._forget_patterns()  # The previous format may have had no budget.
         if self._initial_writes and not rules.runs_upgrade_hooks:
             # A replay from the first slot would otherwise start with rows that the old format never had.
             self._undo_initial_writes()
             self.rebuild_indexes()
+
+    def _select_rules(self, format_version: int) -> Rules:
+        rules = get_rules(format_version)
+        # The classes of our own applications' values are checked by mypy, which saves that time in every command.
+        return rules._replace(keeps_classes=False) if self._guard is None else rules
 
     @cached_property
     def contract(self) -> Contract:
