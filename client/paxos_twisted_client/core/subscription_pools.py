@@ -42,7 +42,8 @@ class SubscriptionPools:
             self._idle_timer.cancel()
             self._idle_timer = None
         self._close_waiters.append(on_closed)
-        extras, self._extras = self._extras, []
+        extras = self._extras
+        self._extras = []
         self._close_pools([self.main, *extras])
 
     def _schedule_idle_check(self) -> None:

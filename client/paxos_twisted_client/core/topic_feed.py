@@ -241,6 +241,7 @@ class TopicFeed:
             call.finish(error=error)
 
     def _cancel_deadline_timer(self) -> None:
-        timer, self._deadline_timer = self._deadline_timer, None
+        timer = self._deadline_timer
+        self._deadline_timer = None
         if timer is not None:
             timer.cancel()

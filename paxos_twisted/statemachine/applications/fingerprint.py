@@ -48,8 +48,8 @@ _Member = tuple[str, str, str]
 class Code:
     """The application's own code that a class uses. It is empty if the class is part of this project.
 
-    A `type` statement counts only if the class uses it. Release 0.6.0 counted all of them, so a recorded fingerprint
-    may include any of the unused ones, namely those that the files had at the time. `has_fingerprint` tries them.
+    A `type` statement counts only if the class uses it. A stored fingerprint may also include unused ones, because
+    nodes of release 0.6.0 count all that their files have. `has_fingerprint` tries them.
     """
 
     def __init__(self, cls: type) -> None:

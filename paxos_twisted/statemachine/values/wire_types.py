@@ -127,8 +127,9 @@ def pack(part: Part, value: Any) -> Any:
     """Convert a valid value to the wire type. An instance of a subclass loses its further fields."""
     is_tagged = False
     if isinstance(part, Alternatives) and not is_native(part):
-        union, part = part, part.select(value, _Everything()) or part
-        is_tagged = _needs_tag(union, part)
+        member = part.select(value, _Everything()) or part
+        is_tagged = _needs_tag(part, member)
+        part = member
     if not is_tagged and (is_native(part) or not part.list_parts()):
         return value
     items = [(name, pack(inner, item)) for name, inner, item in part.split(value)]
@@ -141,8 +142,9 @@ def unpack(part: Part, value: Any) -> Any:
     """Convert a decoded value of the wire type to the declared type."""
     is_tagged = False
     if isinstance(part, Alternatives) and not is_native(part):
-        union, part = part, _index_stand_ins(part).get(type(value)) or part.select(value) or part
-        is_tagged = _needs_tag(union, part)
+        member = _index_stand_ins(part).get(type(value)) or part.select(value) or part
+        is_tagged = _needs_tag(part, member)
+        part = member
     if not is_tagged and (is_native(part) or not part.list_parts()):
         return value
     return part.join([(name, unpack(inner, item)) for name, inner, item in part.split(value)])
