@@ -71,3 +71,16 @@ export function EventList() {
     </>
   );
 }
+
+/** The position within the steps of a counterexample. */
+export function StepCounter() {
+  const rec = recording.value!;
+  const now = t.value;
+  return (
+    <p class="clock">
+      <small>step&nbsp;</small>
+      {rec.data.events.filter((event) => event.t <= now).length}
+      <small>&nbsp;of {rec.data.events.length}</small>
+    </p>
+  );
+}

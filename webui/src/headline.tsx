@@ -1,4 +1,5 @@
 // The sentence at the top of the page, which sums up the cluster at the playback position.
+import { StepCounter } from "./events";
 import type { Recording } from "./recording";
 import { formatClockTime } from "./sequence";
 import { recording, t } from "./state";
@@ -83,11 +84,7 @@ export function Headline() {
           <span>Why this rule is needed: </span>
           {rec.data.rule}
         </h1>
-        <p class="clock">
-          <small>step&nbsp;</small>
-          {rec.data.events.filter((event) => event.t <= now).length}
-          <small>&nbsp;of {rec.data.events.length}</small>
-        </p>
+        <StepCounter />
       </header>
     );
   const isViolated = rec.data.events.some((event) => event.kind === "violation" && event.t <= now);

@@ -1,4 +1,5 @@
 // The lesson and game views. The simulation runs on the server (see game.py).
+import "./play.css";
 import { signal } from "@preact/signals";
 import { useEffect, useRef } from "preact/hooks";
 import { Recording, curlQuotes, type RecordingData } from "./recording";
