@@ -8,10 +8,11 @@ import { drawLog, drawSlot } from "./log";
 import { Filters, Subtitle, selectLastCall } from "./messages";
 import { Quorums } from "./quorums";
 import type { Call, Message } from "./recording";
+import { describeRole } from "./roles";
 import { drawSequenceDiagram } from "./sequence";
 import { causallyRelated, hiddenFamilies, inspectedNode, recording, seek, selected, speed, t } from "./state";
 import { drawTimeline } from "./timeline";
-import { describeRole, drawTopology } from "./topology";
+import { drawTopology } from "./topology";
 
 let dots: ReturnType<typeof drawTopology> = [],
   arrows: ReturnType<typeof drawSequenceDiagram> = []; // Click targets from the last draw.

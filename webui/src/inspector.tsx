@@ -5,7 +5,7 @@ import type { SlotValue } from "./protocol";
 import type { Recording } from "./recording";
 import { inspectedNode, recording, t } from "./state";
 import { isIntroduced } from "./terms";
-import { describeRole } from "./topology";
+import { describeRole } from "./roles";
 
 const RECENT_SLOTS = 4;
 

@@ -6,7 +6,7 @@ import { Recording, curlQuotes, type RecordingData } from "./recording";
 import type { View } from "./view";
 import { connect, link, route } from "./server";
 import { simplify } from "./terms";
-import { describeRole } from "./topology";
+import { describeRole } from "./roles";
 import { backwards, reducedMotion, selected, recording, seek, playing, speed, t } from "./state";
 
 interface LessonState {

@@ -1,27 +1,8 @@
 // The topology view: nodes in a ring, clients in the center, and messages in flight between them.
 import { FIRST_CLIENT_ID, isUnavailable, type Recording, type Message, type Timer } from "./recording";
 import { palette } from "./colors";
+import { describeRole } from "./roles";
 import { isIntroduced, simplify } from "./terms";
-
-const ROLE_DESCRIPTIONS: Record<string, string> = {
-  down: "is down",
-  paused: "is unresponsive",
-  fenced: "is fenced",
-  diverged: "has diverged",
-  unknown: "has no data",
-  leader: "is a stale leader",
-  candidate: "is a candidate",
-};
-
-/** Describe a node's role at time t as a verb phrase. */
-export function describeRole(recording: Recording, node: number, t: number): string {
-  const { role } = recording.state(node, t),
-    { leaderless } = recording.data,
-    leader = recording.leader(t);
-  if (recording.isPartitioned(node, t) && (role !== "leader" || leaderless || node === leader)) return "is partitioned";
-  if (role === "leader" && (leaderless || node === leader)) return leaderless ? "serves" : "leads";
-  return simplify(ROLE_DESCRIPTIONS[role] ?? (leader && !leaderless ? "follows" : "")) || "waits";
-}
 
 /** A clickable message or node. */
 interface Hit {
