@@ -11,6 +11,9 @@ The browser side is `connect("play", onMessage)` in `webui/src/server.ts`.
 
 Connections must present the access key. The printed URL carries it in the fragment, which browsers omit from requests
 and Referer headers.
+
+A browser hides the HTTP status of a failed WebSocket handshake from the page, so a refusal would look like a stopped
+server. A connection from our own page is therefore always accepted, and if need be sent an error and closed at once.
 """
 # mypy: disallow-untyped-calls=False
 # See paxos_twisted.server.web.http.
@@ -29,8 +32,8 @@ from twisted.web.websocket import WebSocketResource, WebSocketTransport
 
 from paxos_twisted.observability.recording.page import render_player
 
-SESSIONS_MAX: Final = 30
-"""The maximum number of WebSocket connections across all views."""
+SESSIONS_MAX: Final = 180
+"""The maximum number of sessions across all views: three browser tabs for each student in a class of 60."""
 
 MESSAGE_CHARACTERS_MAX: Final = 10_000
 """The maximum length of a message from the browser."""
@@ -97,17 +100,24 @@ class _IndexResource(Resource):
 
 
 class _AccessCheck:
-    """Enforcement of the same-origin check, the access key and the connection limit."""
+    """Enforcement of the access key and the session limit."""
 
     def __init__(self, key: str) -> None:
         self._key = key.encode()
-        self.connection_count = 0
+        self.session_count = 0
 
-    def allows(self, request: Request) -> bool:
-        """Return whether the request may open a WebSocket."""
-        key = (request.args or {}).get(b"key", [b""])[0]
-        is_same_origin = request.getHeader(b"origin") == b"http://" + (request.getHeader(b"host") or b"")
-        return is_same_origin and secrets.compare_digest(key, self._key) and self.connection_count < SESSIONS_MAX
+    def check(self, key: bytes) -> None:
+        """Raise `ValueError` unless a connection that presents `key` may open a session."""
+        if not secrets.compare_digest(key, self._key):
+            raise ValueError(
+                "The access key in this address is missing or out of date. "
+                "Open the address that paxoscluster ui printed when it last started."
+            )
+        if self.session_count >= SESSIONS_MAX:
+            raise ValueError(
+                f"The web UI server has too many connections (the limit is {SESSIONS_MAX}). "
+                "Close the browser tabs that you do not need, and try again."
+            )
 
 
 class _ViewResource(Resource):
@@ -122,13 +132,13 @@ class _ViewResource(Resource):
         self._sockets = WebSocketResource(self)
 
     def render_GET(self, request: Request) -> bytes | int:
-        if not self._access.allows(request):
+        if request.getHeader(b"origin") != b"http://" + (request.getHeader(b"host") or b""):
             request.setResponseCode(FORBIDDEN)
-            return b"access denied: wrong origin, wrong access key or too many connections\n"
+            return b"access denied: wrong origin\n"
         return self._sockets.render_GET(request)
 
     def buildProtocol(self, request: Request) -> _ViewProtocol:
-        return _ViewProtocol(self._access, self._view)
+        return _ViewProtocol(self._access, self._view, key=(request.args or {}).get(b"key", [b""])[0])
 
 
 class _ViewProtocol:
@@ -138,26 +148,30 @@ class _ViewProtocol:
     _session: ViewSession | None = None
     _transport: WebSocketTransport
 
-    def __init__(self, access: _AccessCheck, view: View) -> None:
+    def __init__(self, access: _AccessCheck, view: View, key: bytes) -> None:
         self._access = access
         self._view = view
+        self._key = key
 
     def _send(self, message: Any) -> None:
         self._transport.sendTextMessage(msgspec.json.encode(message).decode())
 
     def negotiationStarted(self, transport: WebSocketTransport) -> None:
         self._transport = transport
-        self._access.connection_count += 1
 
     def negotiationFinished(self) -> None:
         try:
+            self._access.check(self._key)
             self._session = self._view(self._send)
         except ValueError as error:
             self._send({"error": str(error)})
             self._transport.loseConnection()
+        else:
+            self._access.session_count += 1
 
     def textMessageReceived(self, message: str) -> None:
-        assert self._session is not None
+        if self._session is None:  # The message was sent before the refusal arrived.
+            return
         try:
             if len(message) > MESSAGE_CHARACTERS_MAX:
                 raise ValueError(f"message exceeds {MESSAGE_CHARACTERS_MAX} characters")
@@ -176,6 +190,6 @@ class _ViewProtocol:
         """Ignore the pong, because the server sends no pings."""
 
     def connectionLost(self, reason: Failure) -> None:
-        self._access.connection_count -= 1
         if self._session is not None:
+            self._access.session_count -= 1
             self._session.close()
