@@ -8,6 +8,7 @@ affects latency only, never safety.
 from collections import deque
 from collections.abc import Iterable
 from itertools import islice
+from statistics import median
 from typing import Final, NamedTuple
 
 from paxos_twisted.common.types import NodeId
@@ -83,7 +84,7 @@ class RttEstimator:
     def estimate_ms(self, peer: NodeId) -> float:
         """Return the median of the peer's recent samples, or 0 if there are none."""
         samples = self._samples[peer]
-        return sorted(samples)[(len(samples) - 1) // 2] if samples else 0.0
+        return median(samples) if samples else 0.0
 
     def measured_peers(self) -> list[NodeId]:
         """Return the peers that answer probes and have a full window of samples, fastest first."""
