@@ -259,13 +259,13 @@ SCENARIO_COLUMNS: Final = {
     "started": or_message(_result_column(f"{_result('start_timestamp_seconds')} * 1000"), "scenario", NO_TEST),
     "safety": _result_column(_result("safety_verdict")),
     "timing": _result_column(_result("timing_verdict")),
-    "outage": _result_column(f"{_result('outage_seconds')} * 1000"),
+    "longest outage": _result_column(f"{_result('outage_seconds')} * 1000"),
     "limit": _result_column(f"{_result('outage_limit_seconds')} * 1000"),
     "leader changes": _result_column(_result("leader_changes")),
     "host CPU": _result_column(_result("host_cpu_ratio")),
 }
 SCENARIO_PHASE_COLUMNS: Final = {
-    "outage": or_message(
+    "longest outage": or_message(
         _result_column(f"{_result('outage_seconds')} * 1000 and {_result('phase_seconds')}"), "scenario", NO_DATA
     ),
     **{
@@ -298,7 +298,10 @@ def phase_duration(phase: str) -> Query:
 PHASES_NOW: Final = tuple(phase_duration(phase) for phase in PHASES)
 PHASES_TOTAL: Final = instant(
     compact(f"""1000 * (
-      label_replace({_result("outage_seconds")} and {_LAST_SCENARIO}, "source", "outage in $1", "scenario", "(.+)")
+      label_replace(
+        {_result("outage_seconds")} and {_LAST_SCENARIO},
+        "source", "longest outage in $1", "scenario", "(.+)"
+      )
       or on ()
       label_replace(
         sum by (node) (paxos_failover_phase_seconds{{{CLUSTER}}} {_LEADER_ONLY}),

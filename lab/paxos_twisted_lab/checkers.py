@@ -135,8 +135,7 @@ def check_limits(
     yields a skipped check, so that the other checks cannot make the timing "ok".
     """
     leader_changes = sum(impact.leader_changed for impact in scenario.faults)
-    heal_gaps_ms = [impact.heal_gap_ms for impact in scenario.faults if impact.heal_gap_ms]
-    healing_ms = (healing_ms or worst_ms) if heal_gaps_ms else None
+    healing_ms = (healing_ms or worst_ms) if scenario.heal_gap_ms else None
     # A client suffers from a wait whether or not it contains the election. If only the outage had a limit, a new leader
     # could pass by answering one request and then stalling.
     longer_wait_ms = max((wait.duration_ms for wait in scenario.longer_waits), default=0.0)
@@ -148,12 +147,13 @@ def check_limits(
     elif scenario.faults and worst_ms is None:
         text = f"{scenario.worst_ms:.0f} ms, not checked, because this fault has no limit"
         unchecked.append(CheckResult("longest outage", Verdict.SKIPPED, text, is_timing=True))
-    median_note = " (including longer waits)" if longer_wait_ms else ""
+    wait_note = " (each longer wait replaces its outage)"
     observed = (
-        ("median outage", scenario.median_wait_ms, median_ms, " ms", median_note),
+        ("median outage", scenario.median_outage_ms, median_ms, " ms", ""),
+        ("median wait", scenario.median_wait_ms, median_ms if longer_wait_ms else None, " ms", wait_note),
         ("longest outage", scenario.worst_ms, worst_ms, " ms", derivation and f" ({derivation})"),
         ("longer wait", longer_wait_ms, worst_ms if longer_wait_ms else None, " ms", ""),
-        ("outage at healing", max(heal_gaps_ms, default=0), healing_ms, " ms", ""),
+        ("outage at healing", scenario.heal_gap_ms, healing_ms, " ms", ""),
         ("leader changes", leader_changes, changes, "", ""),
     )
     return unchecked + [

@@ -373,6 +373,7 @@ class Experiment:
             self.scenario.recording = await self.backend.export_recording()
             raise CheckFailedError
         if discard:
+            analyze(self.observations, self.scenario)  # The statistics need the phases of every outage.
             self.observations.clear()
             load.clear_timelines()
         if resume:
@@ -457,6 +458,9 @@ class Experiment:
         `healing_ms` is given. Both `median_ms` and `worst_ms` also apply to waits that took longer than a failover.
         """
         if not self.is_leaderless:
+            # Events that arrived after a fault was measured can change which wait is its outage. The report takes them
+            # into account, so the checks must too.
+            analyze(self.observations, self.scenario)
             self.scenario.limit_ms = worst_ms
             self.add_checks(
                 check_limits(self.scenario, median_ms, worst_ms, changes, derivation, healing_ms=healing_ms)

@@ -106,7 +106,8 @@ async def stall_after_failover(experiment: Any, patch: pytest.MonkeyPatch) -> No
     await experiment.wait_until(lambda: load.completed > 0)
     impact = await experiment.inject("kill-leader")
     impact.longer_wait = LongerWait("1", 500.0, 20_000.0)
-    experiment.expect(worst_ms=10_000)
+    patch.setattr("paxos_twisted_lab.report.analysis.measure_outage", lambda *args: None)
+    experiment.expect(median_ms=10_000, worst_ms=10_000)
 
 
 async def fail_admin_command(experiment: Any, patch: pytest.MonkeyPatch) -> None:
@@ -171,7 +172,7 @@ CASES: list[tuple[list[str], str, Script]] = [
     (["the simulator's invariants hold"], "violation", stop_node),
     (["the restored cluster matches the backup"], "violation", restore_other_state),
     (["median outage", "longest outage", "outage at healing", "leader changes"], "over limit", exceed_limits),
-    (["longer wait"], "over limit", stall_after_failover),
+    (["longer wait", "median wait"], "over limit", stall_after_failover),
     (["admin commands succeed despite concurrent faults"], "violation", fail_admin_command),
     (
         ["no command was chosen twice"],

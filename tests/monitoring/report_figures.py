@@ -69,7 +69,10 @@ def assert_dashboard_matches_report(api: Api, report_dir: Path) -> None:
         safety, timing, outage, limit, _, changes = (cell.strip() for cell in summary.split("|")[2:-1])
         assert (row["safety"], row.get("timing", "")) == (safety[2:], timing[2:])
         outage = outage.partition(" (longer wait")[0]
-        assert [f"{row[column]:.0f} ms" if column in row else "" for column in ("outage", "limit")] == [outage, limit]
+        assert [f"{row[column]:.0f} ms" if column in row else "" for column in ("longest outage", "limit")] == [
+            outage,
+            limit,
+        ]
         assert (f"{row['leader changes']:.0f}" if "leader changes" in row else "") == changes
         assert row.get("host CPU") == max((host["cpu_share"] for host in scenario["hosts"]), default=None)
         breakdown = next((item for item in scenario["breakdowns"] if item["gap_ms"] == scenario["gap_ms"]), None)
@@ -79,8 +82,8 @@ def assert_dashboard_matches_report(api: Api, report_dir: Path) -> None:
         phases = {PHASE_LABELS[phase]: ms for phase, ms in breakdown["phases_ms"].items()}
         assert " | ".join(phases) in markdown
         assert sum(phases.values()) == pytest.approx(scenario["gap_ms"], abs=0.01)
-        assert phase_rows[name] == pytest.approx({"outage": scenario["gap_ms"], **phases}, abs=0.001)
+        assert phase_rows[name] == pytest.approx({"longest outage": scenario["gap_ms"], **phases}, abs=0.001)
         bars = query_panel(api, "Failover breakdown", scenario["dashboard_url"])
         assert {target["legendFormat"]: value for target, _, value in bars} == pytest.approx(phases, abs=0.001)
         ((_, labels, total),) = query_panel(api, "Failover duration", scenario["dashboard_url"])
-        assert (labels["source"], total) == (f"outage in {name}", pytest.approx(scenario["gap_ms"]))
+        assert (labels["source"], total) == (f"longest outage in {name}", pytest.approx(scenario["gap_ms"]))

@@ -1,7 +1,6 @@
 """Terminal output for experiments: progress while they run, and a final summary."""
 
 import contextlib
-import statistics
 import time
 from collections.abc import Sequence
 from typing import Final
@@ -18,13 +17,13 @@ from rich.text import Text
 
 from paxos_twisted.admin.admin_client import NodeEvent
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS, CheckResult, Statuses
-from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES
 from paxos_twisted.cli.tables import VERDICT_STYLES, format_elapsed, render_checks, render_cluster_status
 from paxos_twisted.observability.traces.trace_templates import describe_event
 from paxos_twisted_client.cli.latency_table import LatencyTable
 from paxos_twisted_lab import faults
 from paxos_twisted_lab.experiment import Experiment, Reporter
 from paxos_twisted_lab.report.model import FaultImpact, ScenarioResult, format_verdict
+from paxos_twisted_lab.report.tables import LATENCY_KEYS, LATENCY_NOTE, TextTable, make_outage_table, make_phase_table
 from paxos_twisted_lab.report.timeline import BLOCKS, Timeline, find_first_reply_ms, make_timeline, render_bars
 
 WIDTH: Final = 100
@@ -81,7 +80,10 @@ class StepReporter(Reporter):
         scenario = experiment.finish().scenarios[0]
         new_faults, self._reported_faults = scenario.faults[self._reported_faults :], len(scenario.faults)
         if new_faults and experiment.observations.timelines:
-            self._console.print(Padding(render_client_table(scenario), (0, 0, 1, 2)))
+            # The report also counts the requests that follow, so it would contradict a table that looks final.
+            note = "round-trip times in ms" if experiment.load.is_done else "round-trip times so far, in ms"
+            note += f" · reconnections: {_format_reconnects(scenario)}"
+            self._console.print(Padding(render_client_table(scenario, note), (0, 0, 1, 2)))
         for impact in new_faults:
             self._print_section(f"Fault {impact.name}: node {_format_nodes(impact)}", render_fault(experiment, impact))
         self._print_section(title, render_checks(checks))
@@ -120,7 +122,8 @@ class ProgressReporter(Reporter):
         if self._console.is_terminal:
             bar = Table.grid(padding=(0, 1))
             bar.add_row(ProgressBar(self._rounds, fault_count, width=40), Text(text, "dim"))
-            self._live.update(Group(bar, render_fault_table(scenario)), refresh=True)
+            table = render_fault_table(scenario, is_leaderless=experiment.is_leaderless)
+            self._live.update(Group(bar, table), refresh=True)
         elif time.monotonic() >= self._next_line_at:
             self._next_line_at = time.monotonic() + PROGRESS_INTERVAL_S
             self._console.print(f"{text}, longest outage {scenario.worst_ms:,.0f} ms", highlight=False, soft_wrap=True)
@@ -136,13 +139,7 @@ def render_summary(scenario: ScenarioResult, *, is_brief: bool = False, is_inter
     """
     parts: list[RenderableType] = []
     if not is_brief:
-        if scenario.faults:
-            parts += [render_fault_table(scenario), render_outage_table(scenario), Text()]
-        outcomes = ("completed", "rejected", "unknown")
-        if counts := ", ".join(
-            f"{scenario.counts[outcome]:,} {outcome}" for outcome in outcomes if scenario.counts.get(outcome)
-        ):
-            parts += [Text(f"requests: {counts}", "dim"), Text()]
+        parts += _render_statistics(scenario)
         parts += [render_checks(_truncate_checks(scenario.checks)), Text()]
         if scenario.load_text:
             parts += [Text(f"Load of {scenario.load_text}", "dim"), Text()]
@@ -162,14 +159,37 @@ def render_summary(scenario: ScenarioResult, *, is_brief: bool = False, is_inter
     return Group(*parts)
 
 
-def render_client_table(scenario: ScenarioResult) -> Group:
-    """Render the latency statistics of each client."""
+def _render_statistics(scenario: ScenarioResult) -> list[RenderableType]:
+    """Render the statistics of the outages and of the requests."""
+    parts: list[RenderableType] = []
+    if scenario.faults:
+        table = render_fault_table(scenario, is_leaderless=scenario.leader_changes is None)
+        parts += [_describe_faults(scenario), table, render_outage_table(scenario)]
+    if figures := scenario.failover_figures:
+        phases = make_phase_table(figures)
+        parts.append(_lay_out(phases))
+        if phases.note:
+            parts.append(Text(phases.note, "dim"))
+    if any(row["count"] for row in scenario.clients):
+        parts += [render_client_table(scenario, LATENCY_NOTE), Text()]
+    outcomes = [outcome for outcome in ("completed", "rejected", "unknown") if scenario.counts.get(outcome)]
+    if counts := ", ".join(f"{scenario.counts[outcome]:,} {outcome}" for outcome in outcomes):
+        parts.append(Text(f"requests, including verification reads: {counts}", "dim"))
+        parts += [Text(f"reconnections: {_format_reconnects(scenario)}", "dim"), Text()]
+    return parts
+
+
+def render_client_table(scenario: ScenarioResult, note: str) -> Group:
+    """Render the latency statistics of each client, followed by `note`."""
     table = LatencyTable(max_decimals=2)
     for row in scenario.clients:
-        times_ms = [row[key] for key in ("mean", "min", "max", "median", "stdev", "p99", "gap_ms")]
+        times_ms = [row[key] for key in LATENCY_KEYS]
         table.add_row(str(row["client"]), row["count"], times_ms, style="bold" if row is scenario.clients[-1] else "")
-    causes = ", ".join(f"{count} × {cause.replace('_', ' ')}" for cause, count in scenario.reconnects.items())
-    return Group(table, Text(f"round-trip times in ms · reconnections: {causes or 'none'}", "dim"))
+    return Group(table, Text(note, "dim"))
+
+
+def _format_reconnects(scenario: ScenarioResult) -> str:
+    return ", ".join(f"{count} × {cause.replace('_', ' ')}" for cause, count in scenario.reconnects.items()) or "none"
 
 
 def render_fault(experiment: Experiment, impact: FaultImpact) -> Group:
@@ -218,54 +238,54 @@ def render_timeline(timeline: Timeline, kind: str, first_reply_ms: float | None)
     return [Text(f"replies per {timeline.bucket_ms} ms", "dim"), *rows, axis, labels, Text()]
 
 
-def render_fault_table(scenario: ScenarioResult) -> Table:
+def render_fault_table(scenario: ScenarioResult, *, is_leaderless: bool) -> Table:
     """Render outage statistics by fault name."""
-    table = Table(box=box.SIMPLE_HEAD, pad_edge=False, padding=(0, 1, 0, 0))
-    table.add_column("fault", no_wrap=True, min_width=16)
-    table.add_column("description", style="dim")  # This column shrinks first on a narrow terminal.
-    for name in ("count", "median outage", "longest", "new leaders"):
-        table.add_column(name, justify="right", no_wrap=True, min_width=max(len(name), 8))
-    descriptions = {name: spec.description for name, spec in {**faults.FAULTS, **faults.LEADERLESS_FAULTS}.items()}
+    text = make_outage_table(scenario, is_leaderless=is_leaderless)
+    # Two lines for each heading let the longest name of a fault fit into 80 columns.
+    table = _lay_out(text._replace(columns=[name.replace(" ", "\n") for name in text.columns]))
+    for figures, row in zip(scenario.outage_figures, table.rows, strict=True):
+        if figures.new_leaders and figures.fault.endswith("follower"):  # The leader should have stayed in place.
+            row.style = "yellow"
+    return table
+
+
+def _describe_faults(scenario: ScenarioResult) -> Table:
+    """Render what each kind of fault in the scenario does."""
+    specs = {**faults.FAULTS, **faults.LEADERLESS_FAULTS}
+    table = Table.grid(padding=(0, 2))
+    table.add_column(style="dim", no_wrap=True)
+    table.add_column(style="dim")
     for name in sorted({impact.name for impact in scenario.faults}):
-        impacts = [impact for impact in scenario.faults if impact.name == name]
-        gaps = [impact.gap_ms for impact in impacts]
-        changes = sum(impact.leader_changed for impact in impacts)
-        table.add_row(
-            name,
-            descriptions[name],
-            f"{len(impacts):,}",
-            f"{statistics.median_low(gaps):,.0f} ms",
-            f"{max(gaps):,.0f} ms",
-            Text(f"{changes:,}", "yellow" if changes and name.endswith("follower") else ""),
-        )
+        table.add_row(name, specs[name].description)
+    return table
+
+
+def _lay_out(text: TextTable) -> Table:
+    table = Table(box=box.SIMPLE_HEAD, pad_edge=False, padding=(0, 1, 0, 0))
+    table.add_column(text.columns[0], overflow="fold")
+    for name in text.columns[1:]:
+        table.add_column(name, justify="right", no_wrap=True)
+    for row in text.rows:
+        table.add_row(*map(Text, row))
     return table
 
 
 def render_outage_table(scenario: ScenarioResult) -> Table:
-    """Render a sparkline of the outages and their median breakdown."""
+    """Render a sparkline of the outages, and the longest waits."""
     table = Table.grid(padding=(0, 2))
     table.add_column(style="dim", no_wrap=True)
     table.add_column()
     latest = [impact.gap_ms for impact in scenario.faults][-BARS_MAX:]
-    table.add_row("outages", Text.assemble((render_sparkline(latest), "cyan"), ("  one bar per fault", "dim")))
-    if scenario.breakdowns:
-        table.add_row("phases", Text.assemble(_format_phases(scenario), ("  medians in ms", "dim")))
-        share = statistics.median(breakdown.timer_share for breakdown in scenario.breakdowns)
-        table.add_row("timeouts", Text.assemble((f"{share:.0%}", "bold"), (" of an outage; see --report", "dim")))
+    legend = "one bar per fault" if len(scenario.faults) <= BARS_MAX else f"the last {BARS_MAX} faults"
+    table.add_row("outages", Text.assemble((render_sparkline(latest), "cyan"), (f"  {legend}", "dim")))
+    if scenario.longest_outage_text:
+        table.add_row("longest outage", scenario.longest_outage_text)
     if waits := scenario.longer_waits:
         count = f"  the longest of {len(waits):,}" if len(waits) > 1 else ""
         table.add_row("longer wait", Text.assemble(f"{waits[0]}, without an election", (count, "dim")))
-    worst_ms = max(impact.heal_gap_ms for impact in scenario.faults)
-    table.add_row("during healing", f"max gap {worst_ms:.0f} ms")
+    if scenario.heal_gap_ms:
+        table.add_row("longest at healing", f"{scenario.heal_gap_ms:.0f} ms")
     return table
-
-
-def _format_phases(scenario: ScenarioResult) -> str:
-    """Format the median duration of each phase, omitting those under 0.5 ms."""
-    lengths = {
-        phase: statistics.median(breakdown.phases_ms[phase] for breakdown in scenario.breakdowns) for phase in PHASES
-    }
-    return " · ".join(f"{PHASE_LABELS[phase]} {ms:.0f}" for phase, ms in lengths.items() if ms >= 0.5)
 
 
 def render_sparkline(values: Sequence[float]) -> str:

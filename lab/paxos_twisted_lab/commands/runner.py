@@ -24,6 +24,7 @@ from paxos_twisted_lab.commands.reporters import StepReporter, render_summary
 from paxos_twisted_lab.experiment import Experiment, Reporter, run_script
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.report.files import write_report
+from paxos_twisted_lab.report.html_report import explain_missing_plots
 from paxos_twisted_lab.report.model import Report
 from paxos_twisted_lab.simulator.checks.invariants import InvariantError
 lazy from paxos_twisted_lab import live_backend, local_backend
@@ -35,6 +36,9 @@ EXIT_CODE_BY_VERDICT: Final = {Verdict.OK: EXIT_OK, Verdict.UNKNOWN: EXIT_UNKNOW
 
 WITHOUT_REPORT_HINT: Final = ("demo", "chat-tests")
 """Experiments whose output omits the hint about `--report`."""
+
+KEPT_FILES: Final = "Report, history, logs and data"
+"""The description of the directory that an experiment keeps."""
 
 PROCESSES: Final = "processes"
 SIMULATED: Final = "simulated"
@@ -157,7 +161,7 @@ def run_experiment(
             keep()
         if has_failed or directory is not None:
             write_report(result, output_dir)
-            result.scenarios[0].artifacts = {"Report, history, logs and data": str(output_dir)}
+            result.scenarios[0].artifacts = {KEPT_FILES: str(output_dir)}
     return result
 
 
@@ -178,6 +182,9 @@ def report_and_exit(
             console.print(f"Open the report in a browser: {report / 'index.html'}", soft_wrap=True)
         elif result.name not in WITHOUT_REPORT_HINT:
             console.print("For an HTML report with plots, add: --report DIRECTORY", style="dim")
+    has_page = report is not None or any(KEPT_FILES in scenario.artifacts for scenario in result.scenarios)
+    if has_page and (note := explain_missing_plots(result)):
+        make_console(stderr=True).print(note, style="yellow", markup=False, highlight=False, soft_wrap=True)
     raise SystemExit(EXIT_CODE_BY_VERDICT.get(result.verdict, EXIT_VIOLATION))
 
 

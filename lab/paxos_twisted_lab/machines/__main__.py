@@ -37,6 +37,7 @@ from paxos_twisted_lab.machines.metrics import ResultMetrics, make_key
 from paxos_twisted_lab.machines.publisher import SCRAPE_INTERVAL_S, MetricsPublisher, RelayClient
 from paxos_twisted_lab.report.model import Report, ScenarioResult
 lazy from paxos_twisted_lab.report.files import write_report
+lazy from paxos_twisted_lab.report.html_report import explain_missing_plots
 
 EXIT_CODES: Final = {Verdict.VIOLATION: 3, Verdict.UNKNOWN: 4}
 STATE_FILE: Final = "state.pickle"
@@ -166,9 +167,8 @@ def print_summary(scenario: ScenarioResult) -> None:
     parts = [f"skipped: {scenario.skip_reason}" if scenario.skip_reason else f"safety {scenario.safety_text}"]
     if scenario.timing is not None:
         parts.append(f"timing {scenario.timing_text}")
-    if scenario.gap_ms is not None:
-        share = f", {scenario.timeout_share:.0%} in timeouts" if scenario.timeout_share is not None else ""
-        parts.append(f"outage {scenario.gap_ms:.0f} ms{share}")
+    if scenario.longest_outage_text:
+        parts.append(f"longest outage {scenario.longest_outage_text}")
     if scenario.longer_wait_ms is not None:
         parts.append(f"longer wait {scenario.longer_wait_ms:.0f} ms")
     lines = [f"{VERDICT_SYMBOLS[scenario.verdict]} {scenario.name:<29}{'; '.join(parts)}"]
@@ -280,6 +280,8 @@ def report(work_dir: Path, report_dir: Path, names: Sequence[str], *, strict: bo
     for scenario in results.scenarios:
         print_summary(scenario)
     print(f"Report: {report_dir / 'index.html'}")
+    if note := explain_missing_plots(results):
+        print(note)
     if results.dashboard_url:
         print(f"Dashboard: {results.dashboard_url}")
     if results.verdict is Verdict.SKIPPED:

@@ -55,9 +55,9 @@ class ResultMetrics(_RenderedGroup):
     end: Values = gauge("paxos_scenario_end_timestamp_seconds", "End of the scenario.", **_LABELS)
     safety: Values = gauge("paxos_scenario_safety_verdict", "Code of the safety verdict.", **_LABELS)
     timing: Values = gauge("paxos_scenario_timing_verdict", "Code of the timing verdict.", **_LABELS)
-    outage: Values = gauge("paxos_scenario_outage_seconds", "Longest wait for a reply due to a fault.", **_LABELS)
-    limit: Values = gauge("paxos_scenario_outage_limit_seconds", "Limit on the outage.", **_LABELS)
-    phase: Values = gauge("paxos_scenario_phase_seconds", "Consecutive phases of the outage.", **_LABELS, phase=PHASES)
+    outage: Values = gauge("paxos_scenario_outage_seconds", "Longest outage of any of the faults.", **_LABELS)
+    limit: Values = gauge("paxos_scenario_outage_limit_seconds", "Limit on the longest outage.", **_LABELS)
+    phase: Values = gauge("paxos_scenario_phase_seconds", "Phases of the longest outage.", **_LABELS, phase=PHASES)
     leader_changes: Values = gauge("paxos_scenario_leader_changes", "Number of leader changes.", **_LABELS)
     host_cpu: Values = gauge("paxos_scenario_host_cpu_ratio", "CPU utilization of the busiest host.", **_LABELS)
 

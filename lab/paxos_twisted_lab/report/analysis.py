@@ -6,11 +6,12 @@ looks for the waits that contain them. A wait that took longer is reported besid
 """
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from paxos_twisted.checker.failover import model
-from paxos_twisted.checker.failover.breakdown import FailoverBreakdown, split_outage
+from paxos_twisted.checker.failover.breakdown import FailoverBreakdown, NoFailoverError, split_outage
 from paxos_twisted.checker.failover.loaders import ClientTimeline, merge_events
 from paxos_twisted.checker.failover.model import ClientOutage, Event, OutageContext
 from paxos_twisted_lab.faults import InjectedFault
@@ -80,9 +81,12 @@ def measure_outage(impact: FaultImpact, observations: Observations) -> None:
 
 
 def analyze(observations: Observations, scenario: ScenarioResult) -> None:
-    """Populate the scenario's outages, breakdowns and plot data. Its `leader_changes` must be set already."""
+    """Populate the scenario's outages, breakdowns and plot data.
+
+    An election that is not part of an outage is broken down only if the scenario's `leader_changes` is set already.
+    """
     injected_faults = [impact.injected for impact in observations.impacts]
-    plot_data = PlotData()
+    plot_data = PlotData(omitted_faults=len(scenario.faults) - len(observations.impacts))
     scenario.plot_data = plot_data
     scenario.breakdowns = []
     scenario.client_breakdowns = []
@@ -90,6 +94,7 @@ def analyze(observations: Observations, scenario: ScenarioResult) -> None:
     for impact in observations.impacts:
         measure_outage(impact, observations)
         breakdown = _add_fault_breakdown(scenario, impact, observations)
+        impact.breakdown = breakdown
         # The injection is confirmed only after it has taken effect, so prefer the breakdown's estimate.
         if breakdown is not None and breakdown.fault_ms is not None:
             fault_times_ns.append(round(plot_data.outage_starts_s[-1] * NS_PER_S + breakdown.fault_ms * NS_PER_MS))
@@ -97,12 +102,11 @@ def analyze(observations: Observations, scenario: ScenarioResult) -> None:
             fault_times_ns.append(impact.injected.done_ns)
     if not scenario.breakdowns:
         _add_unrelated_breakdown(scenario, observations)
-    scenario.no_breakdown_reason = "" if scenario.breakdowns else _explain_missing_breakdown(scenario, observations)
+    has_breakdown = bool(scenario.listed_breakdowns)
+    scenario.no_breakdown_reason = "" if has_breakdown else _explain_missing_breakdown(scenario, observations)
     scenario.gap_ms = scenario.worst_ms if any(impact.served_ns is not None for impact in scenario.faults) else None
     longer_wait_ms = max((wait.duration_ms for wait in scenario.longer_waits), default=0.0)
     scenario.longer_wait_ms = longer_wait_ms if longer_wait_ms > scenario.worst_ms else None
-    longest = scenario.longest_breakdown
-    scenario.timeout_share = None if longest is None else round(longest.timer_share, 4)
     origin_ns = injected_faults[0].start_ns if injected_faults else _find_first_request_ns(observations.timelines)
     if scenario.breakdowns and scenario.breakdowns[0].fault_ms is not None and plot_data.outage_starts_s:
         origin_ns = round(plot_data.outage_starts_s[0] * NS_PER_S + scenario.breakdowns[0].fault_ms * NS_PER_MS)
@@ -222,10 +226,13 @@ def _add_breakdown(
     if not waits or not observations.events:
         return None
     addresses = dict(observations.addresses)
-    breakdowns = [
-        split_outage(OutageContext(outage, observations.events, fault, observations.uncertainty_ns, addresses, time_ns))
-        for outage, time_ns in waits
-    ]
+    breakdowns = []
+    for outage, time_ns in waits:
+        context = OutageContext(outage, observations.events, fault, observations.uncertainty_ns, addresses, time_ns)
+        with suppress(NoFailoverError):  # For example, the reply arrived just before the fault took effect.
+            breakdowns.append(split_outage(context))
+        if not breakdowns:  # Another client's wait must not pass for the outage.
+            return None
     scenario.breakdowns.append(breakdowns[0])
     scenario.client_breakdowns.append(breakdowns)
     scenario.plot_data.outage_starts_s.append(waits[0].outage.start_ns / NS_PER_S)

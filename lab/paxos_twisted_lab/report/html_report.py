@@ -1,17 +1,17 @@
 """Rendering of a report as a self-contained, printable HTML page."""
 
-from collections.abc import Iterable
+import statistics
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 import jinja2
 
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS
-from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES
+from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, FailoverBreakdown
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_lab.report.model import (
     LONGER_WAIT_NOTE,
-    MAX_GAP_NOTE,
     OK,
     OVER_LIMIT,
     PHASE_COLORS,
@@ -20,6 +20,7 @@ from paxos_twisted_lab.report.model import (
     VIOLATION,
     Report,
 )
+from paxos_twisted_lab.report.tables import make_latency_table, make_report_tables
 lazy from paxos_twisted_lab.report import plots
 
 VERDICT_CLASSES: Final = {OK: "good", VIOLATION: "bad", UNKNOWN: "odd", OVER_LIMIT: "late", SKIPPED: "none"}
@@ -42,7 +43,9 @@ def render_html(report: Report) -> str:
         lstrip_blocks=True,
         keep_trailing_newline=True,
     )
-    environment.filters.update(number=_format_number, percent="{:.0%}".format, quantile=_quantile)
+    environment.filters.update(
+        number=_format_number, percent="{:.0%}".format, closest_to_median=_find_closest_to_median
+    )
     return environment.get_template("html_report.html.j2").render(
         report=report,
         plots=_import_plots(),
@@ -51,14 +54,25 @@ def render_html(report: Report) -> str:
         classes=VERDICT_CLASSES,
         symbols=VERDICT_SYMBOLS,
         longer_wait_note=LONGER_WAIT_NOTE,
-        max_gap_note=MAX_GAP_NOTE,
-        phases=PHASES,
+        missing_plots_note=explain_missing_plots(report),
+        make_latency_table=make_latency_table,
+        make_report_tables=make_report_tables,
         phase_labels=PHASE_LABELS,
         phase_colors=PHASE_COLORS,
         phase_descriptions=_describe_phases(report),
         listed_clients_max=LISTED_CLIENTS_MAX,
         detailed_failovers_max=DETAILED_FAILOVERS_MAX,
         VIOLATION=VIOLATION,
+    )
+
+
+def explain_missing_plots(report: Report) -> str:
+    """Return how to get the plots that the HTML page lacks, or "" if it lacks none."""
+    if not any(scenario.plot_data.replies for scenario in report.scenarios) or _import_plots():
+        return ""
+    return (
+        "The report has no plots, because matplotlib is not installed. Install this project again with its report "
+        "extra, as in: pip install '.[report]' or uv tool install --force '.[report]'"
     )
 
 
@@ -79,9 +93,9 @@ def _format_number(value: float, decimals: int = 1) -> str:
     return f"{value:,.{decimals}f}"
 
 
-def _quantile(values: Iterable[float], rank: float) -> float:
-    ordered = sorted(values)
-    return ordered[round(rank * (len(ordered) - 1))]
+def _find_closest_to_median(breakdowns: Sequence[FailoverBreakdown]) -> FailoverBreakdown:
+    median_ms = statistics.median(breakdown.gap_ms for breakdown in breakdowns)
+    return min(breakdowns, key=lambda breakdown: abs(breakdown.gap_ms - median_ms))
 
 
 def _describe_phases(report: Report) -> Iterable[tuple[str, str]]:

@@ -11,7 +11,8 @@ from urllib.parse import quote
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS
 from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES, FailoverBreakdown
 from paxos_twisted.common.sanitize import escape_control_chars
-from paxos_twisted_lab.report.model import LONGER_WAIT_NOTE, MAX_GAP_NOTE, Report, ScenarioResult
+from paxos_twisted_lab.report.model import LONGER_WAIT_NOTE, Report, ScenarioResult
+from paxos_twisted_lab.report.tables import TextTable, make_latency_table, make_report_tables
 
 _MARKUP: Final = re.compile(
     r"[\\`*\[\]<|~$#]"
@@ -27,7 +28,7 @@ def render_markdown(report: Report) -> str:
     lines = [f"# {_escape(report.title)}", "", f"**{_escape(report.message)}**", ""]
     if report.dashboard_url:
         lines += [_render_link("The whole test on the failover dashboard", report.dashboard_url), ""]
-    columns = ["scenario", "safety", "timing", "outage", "limit", "in timeouts", "leader changes"]
+    columns = ["scenario", "safety", "timing", "longest outage", "its limit", "its share in timeouts", "leader changes"]
     columns = columns[:-1] if report.is_leaderless else columns
     lines += [_render_row(columns), _render_row(["---"] * len(columns))]
     for scenario in report.scenarios:
@@ -42,7 +43,7 @@ def render_markdown(report: Report) -> str:
         ]
         lines.append(_render_row(cells[: len(columns)]))
     for scenario in report.scenarios:
-        lines += _render_scenario(scenario)
+        lines += _render_scenario(scenario, is_leaderless=report.is_leaderless)
     if report.environment:
         lines += ["", "## Environment", "", "| | |", "| --- | --- |"]
         lines += [_render_row([_escape(name), _escape(value)]) for name, value in report.environment.items()]
@@ -58,7 +59,7 @@ def _render_outage(scenario: ScenarioResult) -> str:
     return f"{scenario.gap_ms:.0f} ms{suffix}"
 
 
-def _render_scenario(scenario: ScenarioResult) -> list[str]:
+def _render_scenario(scenario: ScenarioResult, *, is_leaderless: bool) -> list[str]:
     lines = ["", f"## {_escape(scenario.name)}", "", _escape(f"{scenario.title}."), ""]
     if scenario.skip_reason:
         return [*lines, f"Skipped: {_escape(scenario.skip_reason)}."]
@@ -77,21 +78,18 @@ def _render_scenario(scenario: ScenarioResult) -> list[str]:
         lines += ["", _render_link("Dashboard", scenario.dashboard_url)]
     if scenario.recording:
         lines += ["", _render_link("Recording", quote(scenario.recording_name))]
-    if scenario.breakdowns:
-        lines += ["", *_render_phase_table(scenario.breakdowns)]
-        if len(scenario.breakdowns) == 1 and (notes := scenario.breakdowns[0].notes):
+    for table in make_report_tables(scenario, is_leaderless=is_leaderless):
+        lines += ["", *_render_table(table)]
+    if breakdowns := scenario.listed_breakdowns:
+        lines += ["", *_render_breakdowns(breakdowns)]
+        if len(breakdowns) == 1 and (notes := breakdowns[0].notes):
             lines += ["", f"Note: {_escape('; '.join(notes))}."]
     elif scenario.no_breakdown_reason:
         lines += ["", f"No failover breakdown is available ({_escape(scenario.no_breakdown_reason)})."]
     if scenario.longer_waits:
         lines += ["", LONGER_WAIT_NOTE, "", *(f"- {_escape(str(wait))}" for wait in scenario.longer_waits)]
     if scenario.clients:
-        lines += ["", "| client | completed | mean | min | max | median | std dev | p99 | max gap |"]
-        lines += ["| --- |" + " --- |" * 8]
-        for row in scenario.clients:
-            times = " | ".join(f"{row[key]:.2f}" for key in ("mean", "min", "max", "median", "stdev", "p99", "gap_ms"))
-            lines.append(f"| {_escape(str(row['client']))} | {row['count']} | {times} |")
-        lines += ["", "Round-trip times in milliseconds; sample standard deviation (n-1). " + MAX_GAP_NOTE]
+        lines += ["", *_render_table(make_latency_table(scenario))]
         if scenario.comparison:
             lines += ["", _escape(scenario.comparison)]
     if scenario.artifacts:
@@ -100,7 +98,13 @@ def _render_scenario(scenario: ScenarioResult) -> list[str]:
     return lines
 
 
-def _render_phase_table(breakdowns: list[FailoverBreakdown]) -> list[str]:
+def _render_table(table: TextTable) -> list[str]:
+    lines = [_render_row(table.columns), _render_row(["---"] * len(table.columns))]
+    lines += [_render_row([_escape(name), *figures]) for name, *figures in table.rows]
+    return [*lines, "", table.note] if table.note else lines
+
+
+def _render_breakdowns(breakdowns: list[FailoverBreakdown]) -> list[str]:
     """Render a table with one row per failover and one column per phase."""
     columns = ["outage", *(PHASE_LABELS[phase] for phase in PHASES), "in timeouts", "timeouts (ms)"]
     lines = [_render_row(columns), _render_row(["---"] * len(columns))]

@@ -1,6 +1,5 @@
 """The data model of experiment reports."""
 
-import statistics
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any
@@ -18,6 +17,7 @@ from paxos_twisted.checker.failover import breakdown
 from paxos_twisted.checker.failover.breakdown import FailoverBreakdown
 from paxos_twisted_lab.faults import InjectedFault
 from paxos_twisted_lab.host_load import HostLoad
+from paxos_twisted_lab.report.figures import FailoverFigures, OutageFigures, Spread
 
 OK, VIOLATION, UNKNOWN, OVER_LIMIT, SKIPPED = Verdict
 VERDICT_MESSAGES = {
@@ -46,9 +46,10 @@ OVER_LIMIT_TEXTS = {
 }
 """The timing verdict by the first of these checks that fails. Summary tables show only the longest outage's limit."""
 
-SATURATED_SUFFIX = ", host saturated"
+MEDIAN_OVER_LIMIT_TEXTS = dict.fromkeys(("median outage", "median wait"), f"median {OVER_LIMIT}")
+"""The timing verdict if only a median fails. It needs no code on the dashboards, whose scenarios check no median."""
 
-MAX_GAP_NOTE = "The max gap is the longest wait for a reply at any time, not only during a fault."
+SATURATED_SUFFIX = ", host saturated"
 
 LONGER_WAIT_NOTE = "The outage is the wait that contains the election. Another wait, without an election, took longer:"
 
@@ -64,6 +65,8 @@ PHASE_COLORS = {
     breakdown.FIRST_COMMIT: "#2b5c8a",
 }
 """Phase colors, chosen to be distinguishable in print and with red-green color blindness."""
+
+TOTAL = "total"
 
 DOWN, PAUSED = -2, -3
 """Sentinel values of `Span.leader` for a node that is down or paused."""
@@ -108,6 +111,13 @@ class FaultImpact:
     heal_gap_ms: float = 0.0
     """The longest wait for a reply from healing until leadership has settled, or 0 if `is_served` is False."""
     leader_changed: bool = False
+    breakdown: FailoverBreakdown | None = None
+    """The phases of the outage, or None if it contains no failover or has not been analyzed."""
+
+    @property
+    def longest_wait_ms(self) -> float:
+        """The longer wait if there is one, and otherwise the outage."""
+        return self.longer_wait.duration_ms if self.longer_wait else self.gap_ms
 
     @property
     def outage_text(self) -> str:
@@ -156,6 +166,8 @@ class PlotData:
     """Start time of the outage for each of the scenario's breakdowns."""
     longer_waits: dict[int, ReplySample] = field(default_factory=dict)
     """The reply that ended each `LongerWait`, by the index of the breakdown that it exceeds."""
+    omitted_faults: int = 0
+    """The number of faults at the start of a long run whose replies have been discarded."""
 
 
 @dataclass
@@ -176,10 +188,9 @@ class ScenarioResult:
     """The longest wait during any fault if it exceeds `gap_ms`, which is possible if it contains no election."""
     limit_ms: float | None = None
     """The limit on `gap_ms` and `longer_wait_ms`, or None if there is none."""
-    timeout_share: float | None = None
     leader_changes: int | None = None
     breakdowns: list[FailoverBreakdown] = field(default_factory=list)
-    """The breakdown of the longest client outage for each failover."""
+    """The breakdown of the longest client outage for each failover in `plot_data`."""
     client_breakdowns: list[list[FailoverBreakdown]] = field(default_factory=list)
     """The breakdowns of all affected clients for each failover."""
     no_breakdown_reason: str = ""
@@ -234,7 +245,8 @@ class ScenarioResult:
         if self.timing is not OVER_LIMIT:
             return "" if self.timing is None else _describe(self._select_checks(is_timing=True))
         failed = {check.name for check in self.checks if check.verdict is OVER_LIMIT}
-        text = next((text for name, text in OVER_LIMIT_TEXTS.items() if name in failed), str(OVER_LIMIT))
+        texts = OVER_LIMIT_TEXTS | MEDIAN_OVER_LIMIT_TEXTS
+        text = next((text for name, text in texts.items() if name in failed), str(OVER_LIMIT))
         return text + SATURATED_SUFFIX * any(host.is_saturated for host in self.hosts)
 
     @property
@@ -247,9 +259,33 @@ class ScenarioResult:
         return "; ".join(parts)
 
     @property
+    def failovers(self) -> list[FailoverBreakdown]:
+        """The breakdowns of the faults' outages in the whole run, including those that the plots omit."""
+        return [impact.breakdown for impact in self.faults if impact.breakdown]
+
+    @property
+    def listed_breakdowns(self) -> list[FailoverBreakdown]:
+        """The `failovers` or, if there are none, the breakdown of an election that is not part of an outage."""
+        return self.failovers or self.breakdowns
+
+    @property
     def longest_breakdown(self) -> FailoverBreakdown | None:
         """The breakdown of the outage `gap_ms`, or None if no failover caused it."""
-        return next((failover for failover in self.breakdowns if failover.gap_ms == self.gap_ms), None)
+        return next((failover for failover in self.failovers if failover.gap_ms == self.gap_ms), None)
+
+    @property
+    def timeout_share(self) -> float | None:
+        """The fraction of the outage `gap_ms` that was spent waiting for timers, or None if no failover caused it."""
+        longest = self.longest_breakdown
+        return None if longest is None else longest.timer_share
+
+    @property
+    def longest_outage_text(self) -> str:
+        """The length of the outage `gap_ms` and its share of timeouts, or "" if no outage has ended."""
+        if self.gap_ms is None:
+            return ""
+        share = self.timeout_share
+        return f"{self.gap_ms:.0f} ms" + ("" if share is None else f", {share:.0%} of it in timeouts")
 
     @property
     def longer_waits(self) -> list[LongerWait]:
@@ -268,10 +304,36 @@ class ScenarioResult:
         return f"{self.name.replace(' ', '-')}-recording.html" if self.recording else ""
 
     @property
+    def outage_figures(self) -> list[OutageFigures]:
+        """The statistics of the outages by the name of the fault, followed by the total if there are several names."""
+        groups: dict[str, list[FaultImpact]] = {}
+        for impact in self.faults:
+            groups.setdefault(impact.name, []).append(impact)
+        figures = [summarize_outages(name, groups[name]) for name in sorted(groups)]
+        return [*figures, summarize_outages(TOTAL, self.faults)] if len(figures) > 1 else figures
+
+    @property
+    def failover_figures(self) -> FailoverFigures | None:
+        """The statistics of the `failovers`, or None if there are none."""
+        failovers = self.failovers
+        return FailoverFigures.from_breakdowns(failovers) if failovers else None
+
+    @property
+    def median_outage_ms(self) -> float:
+        """The median outage across all faults, or 0 if none was measured."""
+        outage_ms = summarize_outages(TOTAL, self.faults).outage_ms
+        return outage_ms.median if outage_ms else 0.0
+
+    @property
     def median_wait_ms(self) -> float:
         """The median across all faults of the outage, or of the longer wait if the fault has one."""
-        waits_ms = [impact.longer_wait.duration_ms if impact.longer_wait else impact.gap_ms for impact in self.faults]
-        return statistics.median_low(waits_ms) if waits_ms else 0.0
+        wait_ms = _summarize_measured(impact.longest_wait_ms for impact in self.faults)
+        return wait_ms.median if wait_ms else 0.0
+
+    @property
+    def heal_gap_ms(self) -> float:
+        """The longest outage at healing across all faults, or 0 if none was measured."""
+        return max((impact.heal_gap_ms for impact in self.faults), default=0.0)
 
     @property
     def worst_ms(self) -> float:
@@ -320,8 +382,11 @@ class Report:
             entry["hosts"] = [{**asdict(host), "is_saturated": host.is_saturated} for host in scenario.hosts]
             entry["recording"] = scenario.recording_name
             entry["checks"] = msgspec.to_builtins(scenario.checks)
-            entry["faults"] = msgspec.to_builtins(scenario.faults)
-            entry["breakdowns"] = [breakdown_to_json(failover) for failover in scenario.breakdowns]
+            entry["faults"] = [_fault_to_json(impact) for impact in scenario.faults]
+            entry["breakdowns"] = [breakdown_to_json(failover) for failover in scenario.listed_breakdowns]
+            entry["timeout_share"] = scenario.timeout_share
+            entry["outage_statistics"] = msgspec.to_builtins(scenario.outage_figures)
+            entry["failover_statistics"] = msgspec.to_builtins(scenario.failover_figures)
             entry["leader_timeline"] = {
                 node: [asdict(span) for span in spans] for node, spans in scenario.plot_data.lanes.items()
             }
@@ -338,6 +403,19 @@ def format_verdict(verdict: Verdict, scenarios: Iterable[ScenarioResult]) -> str
     return VERDICT_MESSAGES[verdict]
 
 
+def summarize_outages(name: str, impacts: Sequence[FaultImpact]) -> OutageFigures:
+    """Return the statistics of a group of faults."""
+    outage_ms = _summarize_measured(impact.gap_ms for impact in impacts)
+    return OutageFigures(name, len(impacts), outage_ms, sum(impact.leader_changed for impact in impacts))
+
+
+def _summarize_measured(waits_ms: Iterable[float]) -> Spread | None:
+    # A wait is 0 if no client was waiting, or if the run ended before the clients recovered. Counting it would make the
+    # median look better.
+    measured_ms = [wait_ms for wait_ms in waits_ms if wait_ms]
+    return Spread.from_samples(measured_ms) if measured_ms else None
+
+
 def _combine(checks: Sequence[CheckResult]) -> Verdict:
     """Return the worst verdict of the checks. It is `OK` only if all of them ran, and otherwise `SKIPPED`."""
     verdict = overall_verdict(checks)
@@ -349,11 +427,17 @@ def _describe(checks: Sequence[CheckResult]) -> str:
     return PARTLY_CHECKED if verdict is SKIPPED and any(check.verdict is OK for check in checks) else str(verdict)
 
 
+def _fault_to_json(impact: FaultImpact) -> dict[str, Any]:
+    entry: dict[str, Any] = msgspec.to_builtins(impact)
+    del entry["breakdown"]  # The scenario lists the breakdowns.
+    return entry
+
+
 def breakdown_to_json(failover: FailoverBreakdown) -> dict[str, Any]:
     """Return a breakdown and its derived totals as a JSON-serializable dict."""
     return {
         **asdict(failover),
         "phases_ms": {phase: round(ms, 3) for phase, ms in failover.phases_ms.items()},
         "timers_ms": {timer: round(ms, 3) for timer, ms in failover.timers_ms.items()},
-        "timer_share": round(failover.timer_share, 4),
+        "timer_share": failover.timer_share,
     }

@@ -292,10 +292,9 @@ def _draw_segments(axes: Any, breakdown: FailoverBreakdown, start_ms: float) -> 
         _draw_bar(
             axes, 0, start_ms + segment.start_ms, segment.duration_ms, segment.phase, bool(segment.timer), height=0.9
         )
-    for phase in dict.fromkeys(segment.phase for segment in breakdown.segments):
+    for phase, length in breakdown.phases_ms.items():
         segments = [segment for segment in breakdown.segments if segment.phase == phase]
-        length = sum(segment.duration_ms for segment in segments)
-        if length < 0.045 * total_ms:
+        if not segments or length < 0.045 * total_ms:
             continue
         axes.annotate(
             f"{PHASE_LABELS[phase]}\n{length:.1f} ms" if length > 0.15 * total_ms else f"{length:.0f}",

@@ -18,7 +18,7 @@ def run_failover(directory: Path, *args: str) -> dict[str, Any]:
         cli, ["failover", "--backend", "simulated", "--seed", "5", "--report", str(directory), *args]
     )
     assert result.exit_code == 0, result.output
-    assert ">outage<" in (directory / "index.html").read_text("utf-8")
+    assert ">longest outage<" in (directory / "index.html").read_text("utf-8")
     (scenario,) = json.loads((directory / "report.json").read_text("utf-8"))["scenarios"]
     assert isinstance(scenario, dict)
     return scenario

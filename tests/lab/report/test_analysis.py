@@ -144,7 +144,7 @@ def test_outage_that_no_client_measured_is_not_within_its_limit() -> None:
     assert [(check.name, check.verdict.value) for check in checks] == [("longest outage", "skipped")]
 
 
-@pytest.mark.parametrize(("stall_ms", "verdict"), [(90, "ok"), (278, "over limit")])
+@pytest.mark.parametrize(("stall_ms", "verdict"), [(90, "ok"), (278, "median over limit")])
 def test_median_limit_covers_a_stall_after_the_first_reply(stall_ms: int, verdict: str) -> None:
     scenario = run_analysis([[(18, 52), (52, 52 + stall_ms)]], elect(50), [kill()])
     scenario.checks = check_limits(scenario, 100, 300, None)
@@ -162,7 +162,7 @@ def test_every_output_shows_the_outage_and_the_longer_wait(tmp_path: Path, capsy
     page = (tmp_path / "index.html").read_text()
     for text in console, markdown, page:
         assert "client 1 waited 145 ms, starting 146 ms after the fault" in text
-    assert "outage 60 ms, 42% in timeouts; longer wait 145 ms" in console
+    assert "longest outage 60 ms, 42% of it in timeouts; longer wait 145 ms" in console
     assert "| 60 ms (longer wait: 145 ms) |  | 42% | 1 |" in markdown
     for timer, ms in scenario.breakdowns[0].timers_ms.items():
         assert f"{timer} {ms:.1f}" in markdown

@@ -1,5 +1,6 @@
 """Tests for report analysis and for the JSON, Markdown and HTML output."""
 
+import html
 import json
 import re
 from html.parser import HTMLParser
@@ -175,7 +176,7 @@ def test_report_without_matplotlib_shows_install_hint(tmp_path: Path, monkeypatc
     write_sample_report(tmp_path, TITLE, "multipaxos")
     text = (tmp_path / "index.html").read_text("utf-8")
     assert "<svg" not in text
-    assert "pip install '.[report]'" in text
+    assert "pip install '.[report]'" in html.unescape(text)
 
 
 def test_leaderless_report_does_not_mention_leaders(tmp_path: Path) -> None:
