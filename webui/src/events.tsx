@@ -34,6 +34,13 @@ const currentEventKey = computed(() => {
   return `${index} of ${events.length} ${events[index]?.t}`;
 });
 
+/** Bring an item into view. Unlike `scrollIntoView`, this never scrolls the page away from what the user is reading. */
+function scrollWithin(container: Element, item: Element): void {
+  const outer = container.getBoundingClientRect();
+  const inner = item.getBoundingClientRect();
+  container.scrollTop += Math.min(inner.top - outer.top, Math.max(0, inner.bottom - outer.bottom));
+}
+
 export function EventList() {
   currentEventKey.value;
   const rec = recording.value!,
@@ -45,9 +52,9 @@ export function EventList() {
   const list = useRef<HTMLOListElement>(null);
   useEffect(() => {
     if (inspectedNode.peek() !== null) return; // Keep the inspector in view.
-    const side = list.current?.closest(live.value || rec.data.growing ? ".events" : "aside"); // On narrow screens the whole page scrolls, so do not autoscroll there.
-    if (rec.data.from === undefined && side && side.scrollHeight > side.clientHeight)
-      list.current!.children[current]?.scrollIntoView({ block: "nearest" });
+    const side = list.current?.closest(live.value || rec.data.growing ? ".events" : "aside");
+    const item = list.current?.children[current];
+    if (rec.data.from === undefined && side && item) scrollWithin(side, item);
   }, [current]);
   if (!events.length) return rec.data.from === undefined ? <p class="muted">No events yet.</p> : null;
   return (

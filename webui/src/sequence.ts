@@ -50,12 +50,12 @@ export function drawSequenceDiagram(
     from = recording.data.rule ? 0 : t - span * 0.94,
     to = from + span;
   const x = (time: number) => left + ((time - from) / span) * (w - left);
+  const clientRows = Math.min(clients, 8);
+  const pitch = Math.min(h < 320 ? 6 : 9, (h * 0.2) / Math.max(clientRows, 1)); // Leave most of the height to the nodes.
+  const barHeight = Math.min(5, pitch - 1);
   const lane = (end: number) => {
-    const rows = Math.min(clients, 8),
-      pitch = h < 320 ? 6 : 9,
-      clientHeight = 16 + rows * pitch;
     if (end >= FIRST_CLIENT_ID) return top + 12 + ((end - FIRST_CLIENT_ID) % 8) * pitch;
-    const first = top + clientHeight + (h < 320 ? 6 : 34);
+    const first = top + 16 + clientRows * pitch + (h < 320 ? 6 : 34);
     return first + (nodes.indexOf(end) * (h - first - 14)) / Math.max(nodes.length - 1, 1);
   };
   const now = x(t);
@@ -131,7 +131,7 @@ export function drawSequenceDiagram(
       ctx.fillStyle = slow ? colors.fault : colors.mutedText;
       ctx.globalAlpha = selected ? 0.15 : slow ? 0.9 : 0.75;
       ctx.beginPath();
-      ctx.roundRect(x(call.t), y - 2.5, Math.max(3, x(until) - x(call.t) - 2), 5, 2.5);
+      ctx.roundRect(x(call.t), y - barHeight / 2, Math.max(3, x(until) - x(call.t) - 2), barHeight, 2.5);
       ctx.fill();
     }
   ctx.globalAlpha = 1;
@@ -212,7 +212,7 @@ export function drawSequenceDiagram(
   ctx.textBaseline = "middle";
   ctx.font = `500 12px ${FONT}`;
   ctx.fillStyle = colors.mutedText;
-  if (clients) ctx.fillText("clients", 0, lane(FIRST_CLIENT_ID + (Math.min(clients, 8) - 1) / 2));
+  if (clients) ctx.fillText("clients", 0, lane(FIRST_CLIENT_ID + (clientRows - 1) / 2));
   for (const node of nodes) {
     ctx.fillStyle = colors.nodeText[node]!;
     ctx.font = `600 13px ${FONT}`;

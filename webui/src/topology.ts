@@ -34,6 +34,34 @@ function drawTimer(ctx: CanvasRenderingContext2D, timer: Timer, [x, y]: Point, r
   return isOverdue ? `${Math.round(timer.silenceMs)} ms without node ${timer.peer}` : "";
 }
 
+const CAPTION_HEIGHT = 25; // The room for a caption above or below its node.
+const STRETCH_MAX = 2.2; // The greatest ratio of the ring's width to its height.
+
+/** Place nodes of radius r on a ring. In a low canvas the ring is an ellipse, which keeps the captions apart. */
+function placeNodes(nodes: number[], w: number, h: number, r: number) {
+  const angles = nodes.map((_, i) => -Math.PI / 2 + (i * 2 * Math.PI) / nodes.length);
+  const right = Math.max(...angles.map(Math.cos), 0.5); // The extent of the nodes on a ring of radius 1.
+  const bottom = Math.max(...angles.map(Math.sin), 0.5);
+  const widest = (w / 2 - Math.max(r + 6, 54)) / right;
+  const ry = Math.min(widest, (h - 2 * (r + CAPTION_HEIGHT)) / (1 + bottom));
+  const rx = Math.min(widest, ry * STRETCH_MAX, Math.max(ry, 130));
+  const cx = w / 2;
+  const cy = h / 2 + (ry * (1 - bottom)) / 2;
+  const positions = new Map<number, Point>(
+    nodes.map((node, i) => [node, [cx + rx * Math.cos(angles[i]!), cy + ry * Math.sin(angles[i]!)]]),
+  );
+  return { positions, cx, cy };
+}
+
+/** The center and half width of a caption or label. */
+interface TextBox {
+  x: number;
+  y: number;
+  half: number;
+}
+
+const overlaps = (a: TextBox, b: TextBox) => Math.abs(a.x - b.x) < a.half + b.half + 4 && Math.abs(a.y - b.y) < 13;
+
 export function drawTopology(
   ctx: CanvasRenderingContext2D,
   recording: Recording,
@@ -48,19 +76,8 @@ export function drawTopology(
   const colors = palette(),
     { nodes, clients } = recording.data;
   ctx.clearRect(0, 0, w, h);
-  const r = Math.min(w, h) * 0.06 + 12,
-    isTriangle = nodes.length === 3;
-  const ring = Math.min(
-      (w / 2 - Math.max(r + 6, 54)) / (isTriangle ? 0.87 : 1),
-      (h / 2 - r - 25) / (isTriangle ? 0.78 : 1),
-    ),
-    cx = w / 2,
-    cy = h / 2 + (isTriangle ? ring * 0.22 : 0);
-  const positions = new Map<number, Point>();
-  nodes.forEach((node, i) => {
-    const angle = -Math.PI / 2 + (i * 2 * Math.PI) / nodes.length;
-    positions.set(node, [cx + ring * Math.cos(angle), cy + ring * Math.sin(angle)]);
-  });
+  const r = Math.min(w, h) * 0.06 + 12;
+  const { positions, cx, cy } = placeNodes(nodes, w, h, r);
   const columns = clients === 4 ? 2 : Math.ceil(Math.sqrt(clients * 1.6)),
     rows = Math.ceil(clients / columns);
   for (let i = 0; i < clients; i++)
@@ -168,7 +185,12 @@ export function drawTopology(
       if (!queueIndex) labels.set(`${src} ${dst} ${kind}`, [x, y]);
     }
 
-  const texts: { x: number; y: number; half: number }[] = []; // The center and half width of each caption and label.
+  const texts: TextBox[] = [];
+  const coversNode = (text: TextBox) =>
+    nodes.some((node) => {
+      const [x, y] = positions.get(node)!;
+      return Math.hypot(Math.max(0, Math.abs(x - text.x) - text.half), y - text.y) < r + 4;
+    });
   const { leaderless } = recording.data,
     leader = recording.leader(t);
   for (const node of nodes) {
@@ -211,17 +233,25 @@ export function drawTopology(
     }
     ctx.font = `500 12px ${FONT}`;
     ctx.fillStyle = down || timerCaption || recording.isPartitioned(node, t) ? colors.fault : colors.mutedText;
-    const activity = describeRole(recording, node, t),
-      period = activity === "leads" && w >= 320 ? ` in ${isBackup ? "view" : "round"} ${state.rnd}` : "",
-      caption = timerCaption || simplify(activity + period);
-    const half = ctx.measureText(caption).width / 2;
-    const text = {
-      x: Math.max(half + 1, Math.min(w - half - 1, x)),
-      y: y + (y < cy - (w < 320 ? ring / 2 : 10) ? -r - 16 : r + 18),
-      half,
-    };
-    texts.push(text);
-    ctx.fillText(caption, text.x, text.y);
+    const activity = describeRole(recording, node, t);
+    const period = activity === "leads" ? ` in ${isBackup ? "view" : "round"} ${state.rnd}` : "";
+    const captions = timerCaption
+      ? [timerCaption, `${Math.round(timer!.silenceMs)} ms`]
+      : [simplify(activity + period), simplify(activity)];
+    // A caption stays on its node's side of the center, because the node opposite has one at the same height.
+    const side = Math.abs(x - cx) < 1 ? 0 : Math.sign(x - cx);
+    const left = side > 0 ? cx + 4 : 1;
+    const right = side < 0 ? cx - 4 : w - 1;
+    const boxes = captions.map((caption) => {
+      const half = ctx.measureText(caption).width / 2;
+      const center = Math.max(left + half, Math.min(right - half, x));
+      return { caption, x: center, y: y < cy ? y - r - 16 : y + r + 18, half };
+    });
+    const fits = (box: TextBox) =>
+      2 * box.half <= right - left && !coversNode(box) && !texts.some((text) => overlaps(text, box));
+    const box = boxes.find(fits) ?? boxes.at(-1)!;
+    texts.push(box);
+    ctx.fillText(box.caption, box.x, box.y);
   }
   // Label the messages that are clear of nodes and other text.
   if (labels.size <= 8 && minTransitMs < 100) {
@@ -241,15 +271,8 @@ export function drawTopology(
           y: y + (isFlat ? (from[0] < to[0] ? 15 : -14) : 0),
           half,
         };
-      if (texts.some((text) => Math.abs(text.x - label.x) < text.half + half && Math.abs(text.y - label.y) < 12))
-        continue;
-      if (
-        nodes.some((node) => {
-          const [nodeX, nodeY] = positions.get(node)!;
-          return Math.hypot(Math.max(0, Math.abs(nodeX - label.x) - half), nodeY - label.y) < r + 4;
-        })
-      )
-        continue;
+      const isClipped = label.x < half || label.x > w - half;
+      if (isClipped || coversNode(label) || texts.some((text) => overlaps(text, label))) continue;
       texts.push(label);
       ctx.fillText(kind!, label.x, label.y);
     }
