@@ -43,6 +43,7 @@ from paxos_twisted.protocol.command import Command, wrap_in_array
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosInvariants
+from paxos_twisted_lab.simulator.adapters.primary_backup import PrimaryBackupInvariants
 from paxos_twisted_lab.simulator.devices.scheduler import ObservedScheduler
 from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
 from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions
@@ -282,13 +283,16 @@ class Recorder:
         insort(self._recording.events, RecordedEvent(time_ms, node, kind, text), key=attrgetter("t"))
 
     def get_proposals(self, slot: Slot) -> list[tuple[int, int, str]]:
-        """Return (slot, round, description) for each Multi-Paxos proposal in `slot`."""
-        checker = self._membership.invariants
-        if not isinstance(checker, MultiPaxosInvariants):
-            return []
+        """Return (slot, round or view, description) for each proposal in `slot`. EPaxos has none."""
+        proposed: dict[tuple[Slot, int], bytes] = {}
+        for checker in self._membership.epochs:
+            if isinstance(checker, MultiPaxosInvariants):
+                proposed.update(checker.proposed)
+            elif isinstance(checker, PrimaryBackupInvariants):
+                proposed.update(checker.assigned)
         return [
             (slot, rnd, self._describe_value(value))
-            for (proposed_slot, rnd), value in checker.proposed.items()
+            for (proposed_slot, rnd), value in proposed.items()
             if proposed_slot == slot
         ]
 
