@@ -1,10 +1,14 @@
 // Opening of what the page embeds: a recording, a live cluster, the gallery or the views of `paxoscluster ui`.
-import { effect, untracked } from "@preact/signals";
+import { effect, untracked, type Signal } from "@preact/signals";
+import { selectedInstance } from "./epaxos/panel";
 import type { GalleryEntry } from "./gallery";
+import { isHelpOpen } from "./help";
 import { LiveRecorder } from "./live";
 import { Recording, type RecordingData } from "./recording";
 import { route } from "./server";
 import {
+  backwards,
+  hiddenFamilies,
   inspectedNode,
   isFollowingLive,
   live,
@@ -14,9 +18,25 @@ import {
   selected,
   showCounterexample,
   showLive,
+  speed,
   t,
 } from "./state";
 import { VIEWS } from "./views";
+
+/** The state that all views share. It must not carry over, because the next view may have no control to undo it. */
+const VIEW_STATE = [
+  recording,
+  live,
+  playing,
+  backwards,
+  speed,
+  isFollowingLive,
+  selected,
+  selectedInstance,
+  inspectedNode,
+  hiddenFamilies,
+  isHelpOpen,
+];
 
 export let entries: GalleryEntry[] | null = null; // Set if this page is the gallery.
 export let views: string[] = []; // Set if this page is served by `paxoscluster ui`.
@@ -59,14 +79,21 @@ export function openSite(): void {
 
 export const currentView = () => views.find((name) => name === route.value[1]) ?? homeView;
 
+/** Return a function that gives each signal the value that it has now. */
+function rememberValues(signals: Signal<unknown>[]): () => void {
+  const values = signals.map((signal) => signal.peek());
+  return () => signals.forEach((signal, i) => (signal.value = values[i]));
+}
+
 /** Open the view that the URL names, and switch views when it changes. */
 function routeViews(): void {
+  const resetViewState = rememberValues(VIEW_STATE);
   effect(() => {
     const rest = route.value.slice(2),
       view = VIEWS[currentView()]!;
     return untracked(() => {
-      recording.value = live.value = selected.value = inspectedNode.value = null;
-      playing.value = isFollowingLive.value = false;
+      resetViewState();
+      scrollTo(0, 0);
       return view.open(rest);
     });
   });

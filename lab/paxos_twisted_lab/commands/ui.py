@@ -42,12 +42,14 @@ def ui(lesson_dirs: tuple[Path, ...], port: int, directory: Path) -> None:
     reactor = monotonic_reactor()
     key = secrets.token_urlsafe(12)
     try:
+        built_in = lessons.load_lessons([lessons.LESSONS_DIR])
+        added = lessons.load_lessons(lesson_dirs, taken_names=built_in)
         sections: dict[str, server.View] = {
             "cluster": cluster.ClusterView(directory),
             "bank": bank.BankView(directory),
             "simulation": simulation.SimulationSession,
-            "lessons": play.make_lesson_view(lessons.load_lessons((lessons.LESSONS_DIR, *lesson_dirs))),
-            "play": play.make_lesson_view(lessons.load_lessons([lessons.GAMES_DIR])),
+            "lessons": play.make_lesson_view(reactor, built_in, added),
+            "play": play.make_lesson_view(reactor, lessons.load_lessons([lessons.GAMES_DIR]), {}),
             "gallery": partial(gallery.GallerySession, gallery.ReplayCache(reactor)),
         }
     except ValueError as error:

@@ -1,16 +1,13 @@
-"""Conversion of a YAML document to a struct, with errors that name the line of the wrong value."""
+"""Conversion of a YAML document to a struct, with errors that locate the wrong value."""
 
 import re
 from collections.abc import Collection
 from difflib import get_close_matches
-from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from paxos_twisted.common.sanitize import escape_control_chars
-from paxos_twisted.common.text_input import FileError
-from paxos_twisted.config.yaml_loader import Key, KeyPath, read_yaml
+from paxos_twisted.config.yaml_loader import Key, KeyPath, YamlValue
 
 _UNKNOWN_FIELD: Final = re.compile(r"Object contains unknown field `(.*)`", re.DOTALL)
 _PATH_STEP: Final = re.compile(r"\.(\w+)|\[(\d+)\]")
@@ -30,22 +27,17 @@ def suggest(word: str, choices: Collection[str]) -> str:
     return f"did you mean {closest[0]!r}?" if closest else f"choose from {', '.join(choices)}"
 
 
-def read_struct[T](path: Path, struct_type: type[T], bytes_max: int) -> T:
-    """Read a YAML file as a `struct_type`.
+def convert_document[T](document: YamlValue, struct_type: type[T]) -> T:
+    """Convert a YAML document to a `struct_type`.
 
     Raises:
-        FileError: The file is unreadable or invalid.
+        FieldError: The document is invalid. The keys are relative to its root.
     """
-    document, lines = read_yaml(path, bytes_max)
-    if document is None:
-        raise FileError(path, None, "the file is empty")
     try:
         return msgspec.convert(document, struct_type)
     except msgspec.ValidationError as error:
         keys, cause = _locate(error)
-        while keys not in lines:
-            keys = keys[:-1]
-        raise FileError(path, lines[keys], escape_control_chars(cause)) from error
+        raise FieldError(cause, *keys) from error
 
 
 def _locate(error: msgspec.ValidationError) -> tuple[KeyPath, str]:

@@ -211,8 +211,8 @@ class Game:
 
     def _disable_elections(self) -> None:
         for host in self.cluster.nodes.values():
-            assert isinstance(host.engine, MultiPaxos)
-            host.engine.election = ManualElection(host.engine)
+            if isinstance(host.engine, MultiPaxos) and not isinstance(host.engine.election, ManualElection):
+                host.engine.election = ManualElection(host.engine)
         # A heartbeat would tell a proposer of its rival's round before the player delivers anything.
         self.cluster.network.filter = lambda src, dst, message: None if isinstance(message, HeartbeatRequest) else 0
 
@@ -325,7 +325,7 @@ class Game:
         elif verb in ("partition", "heal"):
             self._set_partitioned(self._resolve_node(target), is_partitioned=verb == "partition")
         elif verb == "wipe":
-            cluster.lose_disk(self._resolve_node(target))
+            self._wipe(self._resolve_node(target))
         elif verb in PROCESS_ACTIONS:
             node = self._resolve_node(target)
             PROCESS_ACTIONS[verb](cluster, node)
@@ -335,12 +335,21 @@ class Game:
             cluster.run(IDLE_MS)
         else:
             raise ValueError(f"unknown action {verb!r}")
+        if self.config.manual_elections:  # A restart or a new epoch creates an engine with the production policy.
+            self._disable_elections()
         running = {node for node in cluster.ids if cluster.nodes[node].is_running}
         self.held = {
             message_id: held
             for message_id, held in self.held.items()
             if {held.message.src, held.message.dst} <= running
         }
+
+    def _wipe(self, node: NodeId) -> None:
+        events = self._recorder.get_recording().events
+        first = len(events)
+        self.cluster.lose_disk(node)
+        # The simulator stops the node by cutting its power, which is not what the player has asked for.
+        events[first].text = f"Node {node} is stopped to wipe its disk."
 
     def _wait_until_fenced(self, node: NodeId) -> None:
         """Give a node that lost its disk time to reconnect and learn that its peers reject it."""
@@ -480,6 +489,15 @@ class Game:
         prepare = ["prepare"] if self._get_manual_election(node) else []
         return ["request", *prepare, "kill", "pause", "heal" if node in self._partitioned else "partition", "wipe"]
 
+    def describe_state(self) -> str:
+        """Return the nodes' roles and the held messages as a clause, in the words that actions use for them."""
+        roles = {node: role for role in ("follower", "leader", "paused", "down") for node in self._find_nodes(role)}
+        nodes = ", ".join(f"{node} ({roles[node]})" for node in self.cluster.ids)
+        if not self.config.manual_delivery:
+            return f"the nodes are {nodes}"
+        messages = ", ".join(f"{message.kind} {message.src}>{message.dst}" for _, _, message in self.held.values())
+        return f"the nodes are {nodes}, and the messages in flight are: {messages or 'none'}"
+
     def list_events(self) -> list[str]:
         """Return the names of the events so far that a lesson goal can refer to, oldest first."""
         events = [line.transition.value for line in self._recorder.lines if line.transition]
@@ -492,8 +510,12 @@ class Game:
         names = {client.client: _format_client(client).lower() for client in self.cluster.clients}
         proposals = []
         for (slot, rnd), value in sorted(checker.proposed.items()):
-            command = msgspec.msgpack.decode(value, type=Command[BankOp] | None)
-            text = "no-op" if command is None else f"deposit {command.op.amount} ({names[command.client]})"
+            try:
+                command = msgspec.msgpack.decode(value, type=Command[BankOp] | None)
+            except msgspec.ValidationError:  # The value is no deposit, but for example the reconfiguration of "admit".
+                text = next(text for _, other, text in self._recorder.get_proposals(slot) if other == rnd)
+            else:
+                text = "no-op" if command is None else f"deposit {command.op.amount} ({names[command.client]})"
             proposals.append((slot, rnd, text))
         return proposals
 

@@ -9,7 +9,8 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.observability.recording.instance_recorder import RecordedInstance
 from paxos_twisted.observability.recording.page import RecordedEvent, RecordedMessage
 from paxos_twisted.observability.recording.protocol_state import PaxosState, Phase1State
-from paxos_twisted_lab.webui.lessons import Lesson, LessonAttempt
+from paxos_twisted_lab.webui.lesson_attempt import LessonAttempt
+from paxos_twisted_lab.webui.lesson_schema import Lesson
 
 type Facts = Callable[[LessonRun], Iterator[None]]
 """A generator function that checks a lesson's introduction, and then the explanation of one task after each `yield`."""

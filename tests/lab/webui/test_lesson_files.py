@@ -1,5 +1,8 @@
 """Tests of lesson files as teachers save and mistype them."""
 
+import os
+import sys
+
 import pytest
 
 from paxos_twisted.common.text_input import FileError
@@ -24,6 +27,7 @@ tasks:
       delivered: Accept
     solution:
       - request 3
+      - deliver Accept
 """
 
 
@@ -52,7 +56,7 @@ def test_ordinary_variant_gives_the_same_lesson(tmp_path, data, name):
 @pytest.mark.parametrize(
     ("right", "wrong", "line", "cause"),
     [
-        ("request 3\n", "request 3\ntasks: []\n", 19, 'duplicate key "tasks"'),
+        ("deliver Accept\n", "deliver Accept\ntasks: []\n", 20, 'duplicate key "tasks"'),
         ("- request leader", "- requst leader", 14, "unknown action 'requst'; did you mean 'request'?"),
         ("- request leader", "- request laeder", 14, "unknown node 'laeder'; did you mean 'leader'?"),
         ("- request leader", "- request", 14, "missing node"),
@@ -60,9 +64,10 @@ def test_ordinary_variant_gives_the_same_lesson(tmp_path, data, name):
         ("- request leader", "- prepare 1", 14, "prepare requires manual_elections"),
         ("deliver Accept", "deliver accept", 15, "unknown message 'accept'; did you mean 'Accept'?"),
         (">follower", ">folower", 15, "unknown node 'folower'"),
-        ("delivered: Accept", "delivered: Acept", 16, "unknown message 'Acept'"),
+        ("delivered: Accept", "delivered: Acept", 16, "task 1: unknown message 'Acept'"),
         ("delivered:", "deliverd:", 16, "unknown key 'deliverd'"),
         ("request 3", "request 4", 18, "unknown node '4'"),
+        ("- request 3", "- wait", 18, "task 1: 'wait': the student has no such button"),
         ("true", "false", 15, "deliver requires manual_delivery"),
         ("true", "yes", 5, "write true or false"),
         ("alpha: 2", "alpha: two", 7, "alpha: Expected `int`"),
@@ -96,12 +101,55 @@ def test_hidden_files_are_not_lessons(tmp_path):
     assert list(load(tmp_path, LESSON.encode())) == ["mine"]
 
 
-def test_only_a_built_in_lesson_can_be_replaced(tmp_path):
+def test_lesson_with_the_name_of_another_replaces_nothing(tmp_path):
     for directory in "ab":
-        load(tmp_path / directory, LESSON.encode(), "01-quorum.yaml")
-    assert load_lessons([LESSONS_DIR, tmp_path / "a"])["01-quorum"].title == "Café quorum"
-    with pytest.raises(FileError, match="has the same name as"):
-        load_lessons([LESSONS_DIR, tmp_path / "a", tmp_path / "b"])
+        load(tmp_path / directory, LESSON.replace("Café", directory).encode(), "01-quorum.yaml")
+    lessons = load_lessons([LESSONS_DIR, tmp_path / "a", tmp_path / "b", tmp_path / "b/../a"])
+    titles = {name: lesson.title for name, lesson in lessons.items() if "quorum" in name}
+    assert titles == {"01-quorum": "Why a quorum?", "01-quorum-2": "a quorum", "01-quorum-3": "b quorum"}
+
+
+@pytest.mark.skipif(sys.platform == "darwin", reason="macOS allows only UTF-8 in file names")
+def test_name_in_another_encoding_becomes_text(tmp_path):
+    assert list(load(tmp_path, LESSON.encode(), os.fsdecode(b"\xfcbung.yaml"))) == ["\N{REPLACEMENT CHARACTER}bung"]
+
+
+@pytest.mark.parametrize(
+    ("task", "cause"),
+    [
+        (
+            "goal: {actions: [kill follower, request leader], replies: 1}",
+            "'replies: 1', but the number of replies is 0",
+        ),
+        ("goal: {actions: [restart down], down: 1}", "'down: 1', but the number of nodes that are down is 0"),
+        ("goal: {actions: [request leader], waiting: 1}", "the number of pending requests is 0"),
+        ("goal: {actions: [request leader], delivered: Prepare}", "no such message is delivered"),
+        ("goal: {event: elected}, solution: [request leader]", "no such event occurs"),
+        ("goal: {actions: [request down]}", "no button does 'request down' when the nodes are 1 (down), 2 (follower)"),
+        ("goal: {actions: [heal 2]}", "no button does 'heal 2'"),
+        ("goal: {actions: [kill leader]}, solution: [kill 2]", "'kill 2' is not the next of the goal's actions"),
+        ("goal: {actions: [request 3, kill 2]}, solution: [request 3]", "leaves out the goal's action 'kill 2'"),
+        ("goal: {free_delivery: true}", "there is no message to deliver"),
+    ],
+)
+def test_task_that_cannot_be_finished_is_reported_with_its_cause(tmp_path, task, cause):
+    text = f"""\
+title: Stuck
+text: []
+actions: [request, kill]
+tasks:
+  - {{instruction: A, explanation: B, goal: {{actions: [kill 1]}}}}
+  - {{instruction: A, explanation: B, {task}}}
+"""
+    with pytest.raises(FileError) as caught:
+        load(tmp_path, text.encode())
+    assert str(caught.value).startswith(f"{tmp_path / 'mine.yaml'}:6: task 2: cannot be finished: ")
+    assert cause in caught.value.cause
+
+
+def test_cluster_that_does_not_start_is_reported(tmp_path):
+    with pytest.raises(FileError, match=r"mine\.yaml:\d: the cluster does not start: "):
+        load(tmp_path, LESSON.replace("alpha: 2", "delay_ms: -5").encode())
 
 
 def test_spaces_between_terms_do_not_matter(tmp_path):

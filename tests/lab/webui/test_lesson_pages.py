@@ -83,7 +83,7 @@ def test_lesson_and_game_can_be_completed_in_browser(url: str, tmp_path: Path) -
 
 
 def test_tasks_and_their_controls_are_in_view_on_a_laptop(url: str, tmp_path: Path) -> None:
-    with Browser(tmp_path, 1366, 768) as page:
+    with Browser(tmp_path, 1366, 650) as page:
         skip_animations(page)
 
         def press(label: str) -> None:
@@ -190,6 +190,27 @@ def test_phone_shows_each_button_together_with_the_nodes(url: str, tmp_path: Pat
                 });
             }).map(button => button.ariaLabel ?? button.innerText)"""
         )
+
+
+def test_phone_shows_the_nodes_after_start_and_the_warning_after_a_wrong_move(url: str, tmp_path: Path) -> None:
+    def is_in_view(selector: str) -> str:
+        return f"""(item => {{
+            const box = item?.getBoundingClientRect();
+            return !!box && item.contains(document.elementFromPoint(box.x + box.width / 2, box.y + 5));
+        }})(document.querySelector({selector!r}))"""
+
+    with Browser(tmp_path, 390, 720) as page:
+        skip_animations(page)
+        page.open(f"{url}/lessons/11-leaderless")
+        page.wait("!!document.querySelector('.introduction button')")
+        assert page.run("scrollTo(0, 9999), scrollY") > 0
+        page.run("document.querySelector('.introduction button').click()")
+        page.wait(is_in_view(".tasks b"))
+        assert page.run(is_in_view(".topology"))
+        page.run("document.querySelector('aside').scrollTo(0, 9999)")
+        page.run("""document.querySelector('[aria-label="Kill: node 5"]').click()""")
+        page.wait(is_in_view(".tasks .fault"))
+        assert page.run(is_in_view(".tasks button"))
 
 
 def test_text_grows_on_a_projector(url: str, tmp_path: Path) -> None:

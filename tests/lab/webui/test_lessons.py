@@ -12,16 +12,9 @@ import pytest
 import yaml
 
 from paxos_twisted_lab.webui.game import Game, GameConfig
-from paxos_twisted_lab.webui.lessons import (
-    CLUSTER_ACTIONS,
-    GAMES_DIR,
-    LESSONS_DIR,
-    Lesson,
-    LessonAttempt,
-    load_lessons,
-    make_later_terms_pattern,
-)
-from paxos_twisted_lab.webui.play import GAMES_MAX, make_lesson_view
+from paxos_twisted_lab.webui.lesson_attempt import LessonAttempt
+from paxos_twisted_lab.webui.lesson_schema import CLUSTER_ACTIONS, Lesson
+from paxos_twisted_lab.webui.lessons import GAMES_DIR, LESSONS_DIR, load_lessons, make_later_terms_pattern
 from tests.lab.webui.lesson_facts import FACTS
 from tests.lab.webui.lesson_run import LessonRun
 
@@ -181,7 +174,7 @@ def test_wrong_action_blocks_task_until_redo_restores_the_players_run() -> None:
     first_task = ["request leader", "deliver Accept leader>2"]
     attempt = play("04-two-phases", [*first_task, "kill follower", "restart down", "kill leader"])
     assert attempt.completed == 1
-    attempt.redo_task()
+    list(attempt.iter_redo())
     assert attempt.recording == play("04-two-phases", first_task).recording
     attempt.perform("kill leader")
     assert attempt.completed == 2
@@ -199,17 +192,6 @@ def test_game_allows_any_action_and_can_still_be_solved(name: str) -> None:
     assert not attempt.is_off_track
     attempt.solve_task()
     assert attempt.completed == 1
-
-
-def test_epaxos_lesson_contrasts_two_commands_and_names_instances_after_nodes() -> None:
-    outbox = list[Any]()
-    session = make_lesson_view(ALL_LESSONS)(outbox.append)
-    for message in ({"start": "11-leaderless"}, {"solve": True}, {"solve": True}):
-        session.on_message(message)
-    independent, interfering = ("\n".join(state["recording"]["texts"]) for state in outbox[-2:])
-    assert set(re.findall(r"commits instance (.*), seq", independent)) == {"1.0, deps []", "5.0, deps []"}
-    assert "requests votes" not in independent
-    assert re.search(r"requests votes for instance (1\.1, deps .*5\.1|5\.1, deps .*1\.1)", interfering)
 
 
 def test_concurrent_deposits_start_at_the_same_time() -> None:
@@ -268,12 +250,7 @@ def test_invalid_lesson_error_names_file_and_field(line: str, pattern: str, tmp_
         load_lessons([tmp_path])
 
 
-def test_least_recently_active_game_is_evicted() -> None:
-    view, outboxes = make_lesson_view(ALL_LESSONS), [list[Any]() for _ in range(GAMES_MAX + 1)]
-    sessions = [view(outbox.append) for outbox in outboxes]
-    for session in sessions:
-        session.on_message({"start": "01-quorum"})
-    with pytest.raises(ValueError, match="too many games are open"):
-        sessions[0].on_message({"action": "request leader"})
-    sessions[1].on_message({"action": "request leader"})
-    assert [len(outbox) for outbox in outboxes[:3]] == [2, 3, 2]
+def test_wiping_a_disk_is_not_called_a_power_loss() -> None:
+    events = play("09-stable-storage", ["wipe 1"]).recording.events
+    faults = [event.text for event in events if event.kind == "fault"]
+    assert faults == ["Node 1 is stopped to wipe its disk.", "Node 1 gets an empty disk."]
