@@ -1,19 +1,19 @@
 """Counterexamples that show why a safety rule is needed, as short traces and as replays."""
 
-import itertools
 import re
-from bisect import bisect_left
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from functools import partial
+from operator import attrgetter, itemgetter
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from paxos_twisted.common.types import Slot
-from paxos_twisted.observability.recording.page import RecordedEvent, RecordedVote
+from paxos_twisted.observability.recording.page import RecordedEvent, RecordedMessage, RecordedVote, Recording
 from paxos_twisted.observability.traces.trace_types import DECIDED, FAULT, TraceLine
 from paxos_twisted_lab.simulator.checks.invariants import Violation
+from paxos_twisted_lab.simulator.counterexamples.replay_clock import IDLE_MS_MAX, ReplayClock, is_line_of
 from paxos_twisted_lab.simulator.counterexamples.shrink import ShrinkResult, find_minimal_case, run_small_cluster
 from paxos_twisted_lab.simulator.mutation import Mutant, run_baseline, run_mutated
 from paxos_twisted_lab.simulator.swarm import RunResult
@@ -29,9 +29,6 @@ from paxos_twisted_lab.simulator.world.recorder import Recorder, get_event_kind
 
 EXTRA_SEARCH_EVENTS: Final = 8000
 """The number of events for which the search of full-size runs continues after the first failure."""
-
-IDLE_MS_MAX: Final = 4
-"""The length to which idle periods are shortened in a replay."""
 
 TRANSIT_MS_MIN: Final = 2
 """The minimum transit time of a message in a replay, which keeps it visible."""
@@ -90,9 +87,7 @@ def record_counterexample(run: Callable[..., RunResult | ShrinkResult], mutant: 
     assert recorder is not None
     assert violation is not None
     recording = recorder.get_recording()
-    proposals = [
-        proposal for slot in violation.slots if slot.isdecimal() for proposal in recorder.get_proposals(Slot(int(slot)))
-    ]
+    proposals = [proposal for slot in _get_log_slots(violation) for proposal in recorder.get_proposals(slot)]
     for message in recording.messages:
         message.text = narrow_description(message, proposals)
     lines = [replace(line, text=narrow_description(line, proposals)) for line in recorder.lines]
@@ -100,85 +95,108 @@ def record_counterexample(run: Callable[..., RunResult | ShrinkResult], mutant: 
 
 
 def pack_counterexample(counterexample: Counterexample) -> dict[str, Any]:
-    """Pack a recording of only the selected lines and the failing slot, with idle periods shortened."""
+    """Pack a recording of only the selected lines and the failing slots, in which each step has a time of its own."""
     mutant, violation, lines, recorder = counterexample
     recording = copy(recorder.get_recording())
-    recording.timers = []  # A counterexample advances in steps, not in milliseconds.
     if violation.invariant == "linearizability":
         recording.end_ms = lines[-1].time_ms
-    end_ms = recording.end_ms
-    votes = [vote for vote in recording.votes if vote.time_ms <= end_ms]
+    slots = _get_log_slots(violation)
+    proposals = [proposal for slot in slots for proposal in recorder.get_proposals(slot)]
+    _keep_evidence(recording, lines, violation)
+    conclusion = mutant.consequence or f"{violation.summary} {CONSEQUENCES.get(violation.invariant, '')}".strip()
+    if proposals and violation.invariant == "agreement" and not mutant.consequence:
+        conclusion = _describe_conflict(counterexample, proposals, recording.votes) or conclusion
+
+    steps = group_steps(lines)
     messages = {
         index: message
         for index, message in enumerate(recording.messages)
-        # A line repeats its message's description, possibly followed by a delivery note.
-        if any(
-            (line.time_ms, line.node) == (message.sent_ms, message.src) and line.text.startswith(message.text)
-            for line in lines
-        )
+        if any(is_line_of(message, line) for line in lines)
     }
-    arrivals = {message.sent_ms + max(message.latency_ms, 1) for message in messages.values()}
-    times = sorted({line.time_ms for line in lines} | {end_ms} | arrivals)
-    replay_times = [IDLE_MS_MAX]
-    for previous, current in itertools.pairwise(times):
-        replay_times.append(replay_times[-1] + min(current - previous, IDLE_MS_MAX))
-
-    def compress(time_ms: int) -> int:
-        return 0 if time_ms < times[0] else replay_times[min(bisect_left(times, time_ms), len(times) - 1)]
-
-    new_indexes = {old: new for new, old in enumerate(messages)}
-    recording.messages = [
-        replace(
-            message,
-            sent_ms=compress(message.sent_ms),
-            latency_ms=max(compress(message.sent_ms + message.latency_ms) - compress(message.sent_ms), TRANSIT_MS_MIN),
-            cause=new_indexes.get(message.cause, -1),
-        )
-        for message in messages.values()
-    ]
-    recording.votes = [replace(vote, time_ms=compress(vote.time_ms)) for vote in votes]
-    mentioned = {(line.replica, line.slot) for line in lines}
-    recording.instances = [
-        replace(change, t=compress(change.t))
-        for change in recording.instances
-        if change.t <= end_ms
-        and (change.instance is None or (change.instance.replica, change.instance.slot) in mentioned)
-    ]
-    recording.links = [
-        (compress(time_ms), node, peer, is_up) for time_ms, node, peer, is_up in recording.links if time_ms <= end_ms
-    ]
-    states = {(compress(state.time_ms), state.node): state for state in recording.states if state.time_ms <= end_ms}
-    recording.states = [replace(state, time_ms=time_ms) for (time_ms, _), state in states.items()]
-    protocol = {
-        (compress(time_ms), node, type(state)): state
-        for time_ms, node, state in recording.protocol
-        if time_ms <= end_ms
-    }
-    recording.protocol = [(time_ms, node, state) for (time_ms, node, _), state in protocol.items()]
+    arrivals = [message.sent_ms + max(message.latency_ms, 1) for message in messages.values()]
+    clock = ReplayClock(steps, [recording.end_ms, *arrivals])
+    recording.messages = _retime_messages(messages, clock)
+    _retime_changes(recording, clock)
     recording.events = [
-        RecordedEvent(
-            compress(step[-1].time_ms),
-            step[-1].node,
-            get_event_kind(step[0]),
-            _describe_step(step, len(recording.nodes)),
-        )
-        for step in group_steps(lines)
+        RecordedEvent(time_ms, step[-1].node, get_event_kind(step[0]), _describe_step(step, len(recording.nodes)))
+        for time_ms, step in zip(clock.step_times, steps, strict=True)
     ]
     if introduction := mutant.patch.__doc__:
         recording.events.insert(0, RecordedEvent(0, 0, "mutation", " ".join(["Injected bug:", *introduction.split()])))
-    conclusion = mutant.consequence or f"{violation.summary} {CONSEQUENCES.get(violation.invariant, '')}".strip()
-    extra_fields: dict[str, Any] = {"rule": mutant.rule}
-    slot = "".join(violation.slots) if violation.invariant in ("agreement", "uniqueness", "promise-integrity") else ""
-    if slot.isdecimal() and (proposals := recorder.get_proposals(Slot(int(slot)))):
-        extra_fields |= {"slot": int(slot), "proposals": proposals}
-        if violation.invariant == "agreement" and not mutant.consequence:
-            conclusion = _describe_conflict(counterexample, proposals, votes) or conclusion
-    recording.events.append(RecordedEvent(replay_times[-1] + IDLE_MS_MAX, 0, "violation", conclusion))
+    recording.events.append(RecordedEvent(clock.end_ms + IDLE_MS_MAX, 0, "violation", conclusion))
     recording.start_ms = 0
-    recording.end_ms = replay_times[-1] + 2 * IDLE_MS_MAX
+    recording.end_ms = clock.end_ms + 2 * IDLE_MS_MAX
+
+    packed = recording.pack()
+    packed |= {"rule": mutant.rule, "violation": {"slots": violation.slots, "rounds": violation.rounds}}
+    if slots and not packed["leaderless"]:
+        packed |= {"slot": slots[-1], "proposals": proposals}
+    return packed
+
+
+def _get_log_slots(violation: Violation) -> list[Slot]:
+    """Return the violation's slots, without EPaxos instances and without the -1 that stands for an empty log."""
+    return [Slot(int(slot)) for slot in violation.slots if slot.isdecimal()]
+
+
+def _keep_evidence(recording: Recording, lines: Sequence[TraceLine], violation: Violation) -> None:
+    """Discard the clients, all changes after the recording's end, and the votes and instances that are not involved."""
+    end_ms = recording.end_ms
+    slots = _get_log_slots(violation)
+    instances = {*violation.slots, *(f"{line.replica}.{line.slot}" for line in lines)}
+    recording.timers = []  # A counterexample advances in steps, not in milliseconds.
     recording.calls = []
     recording.clients = 0
-    return recording.pack() | extra_fields
+    recording.votes = [
+        vote
+        for vote in recording.votes
+        if vote.time_ms <= end_ms and (not slots or any(0 <= slot - vote.slot < vote.count for slot in slots))
+    ]
+    recording.instances = [
+        change
+        for change in recording.instances
+        if change.t <= end_ms
+        and (change.instance is None or f"{change.instance.replica}.{change.instance.slot}" in instances)
+    ]
+    recording.links = [link for link in recording.links if link[0] <= end_ms]
+    recording.states = [state for state in recording.states if state.time_ms <= end_ms]
+    recording.protocol = [sample for sample in recording.protocol if sample[0] <= end_ms]
+
+
+def _retime_messages(messages: Mapping[int, RecordedMessage], clock: ReplayClock) -> list[RecordedMessage]:
+    """Move messages, which are keyed by their index in the run, to their times in the replay."""
+    send_times = {index: clock.place_send(message) for index, message in messages.items()}
+    order = sorted(messages, key=send_times.__getitem__)
+    new_indexes: dict[int, int] = {}
+    retimed: list[RecordedMessage] = []
+    for index in order:
+        message = messages[index]
+        latency_ms = max(clock.place(message.sent_ms + message.latency_ms) - send_times[index], TRANSIT_MS_MIN)
+        cause = new_indexes.get(message.cause, -1)
+        new_indexes[index] = len(retimed)
+        retimed.append(replace(message, sent_ms=send_times[index], latency_ms=latency_ms, cause=cause))
+    return retimed
+
+
+def _retime_changes(recording: Recording, clock: ReplayClock) -> None:
+    """Move the changes of state to their times in the replay. Of a node's states at one time, the last one remains."""
+    votes = [replace(vote, time_ms=clock.place_action(vote.time_ms, vote.node)) for vote in recording.votes]
+    recording.votes = sorted(votes, key=attrgetter("time_ms"))
+    instances = [replace(change, t=clock.place_action(change.t, change.node)) for change in recording.instances]
+    recording.instances = sorted(instances, key=attrgetter("t"))
+    recording.links = [
+        (clock.place_link_change(time_ms), node, peer, is_up) for time_ms, node, peer, is_up in recording.links
+    ]
+    states = {(clock.place_state(state.time_ms, state.node), state.node): state for state in recording.states}
+    recording.states = sorted(
+        (replace(state, time_ms=time_ms) for (time_ms, _), state in states.items()), key=attrgetter("time_ms")
+    )
+    protocol = {
+        (clock.place_state(time_ms, node), node, type(state)): state for time_ms, node, state in recording.protocol
+    }
+    recording.protocol = sorted(
+        ((time_ms, node, state) for (time_ms, node, _), state in protocol.items()), key=itemgetter(0)
+    )
 
 
 def _describe_conflict(
