@@ -1,6 +1,7 @@
 // The playback buttons.
-import { step, togglePlayback, toggleReverse } from "./playback";
+import { togglePlayback, toggleReverse } from "./playback";
 import { backwards, followLive, isFollowingLive, live, playing, speed } from "./state";
+import { step } from "./steps";
 
 const SPEEDS: [number, string][] = [
   [5, "Very slow"],

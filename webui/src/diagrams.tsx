@@ -4,12 +4,13 @@ import { Canvas } from "./canvas";
 import { instanceMessages } from "./epaxos/panel";
 import { isHelpOpen } from "./help";
 import { InspectButtons, toggleInspector } from "./inspector";
-import { drawLog, drawSlot } from "./log";
+import { drawLog } from "./log";
 import { Filters, Subtitle, selectLastCall } from "./messages";
 import { Quorums } from "./quorums";
 import type { Call, Message } from "./recording";
 import { describeRole } from "./roles";
 import { drawSequenceDiagram } from "./sequence";
+import { describeSlotTable, drawSlotTable } from "./slot_table";
 import { causallyRelated, hiddenFamilies, inspectedNode, recording, seek, selected, speed, t } from "./state";
 import { drawTimeline } from "./timeline";
 import { drawTopology } from "./topology";
@@ -125,6 +126,15 @@ export function SequencePanel() {
   );
 }
 
+/** A text alternative to the slot table, for screen readers. */
+const SlotSummary = () => (
+  <ul class="visually-hidden">
+    {describeSlotTable(recording.value!, t.value).map((sentence) => (
+      <li>{sentence}</li>
+    ))}
+  </ul>
+);
+
 /** The log of each node. */
 export function LogPanel() {
   const rec = recording.value!;
@@ -133,8 +143,9 @@ export function LogPanel() {
       <Canvas
         name="log"
         label="The log of each node"
-        draw={(ctx, w, h) => (rec.data.proposals ? drawSlot : drawLog)(ctx, recording.value!, t.value, w, h)}
+        draw={(ctx, w, h) => (rec.data.proposals ? drawSlotTable : drawLog)(ctx, recording.value!, t.value, w, h)}
       />
+      {rec.data.rule && <SlotSummary />}
       {rec.data.leaderless ? (
         <p class="legend">
           <i class="decided" />

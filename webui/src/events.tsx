@@ -1,36 +1,35 @@
 // The event list.
 import { computed, signal } from "@preact/signals";
 import { useEffect, useRef } from "preact/hooks";
-import { clampTime } from "./playback";
 import { curlQuotes, type Event, type Recording } from "./recording";
 import { formatClockTime } from "./sequence";
 import { inspectedNode, live, recording, seek, selected, t } from "./state";
+import { currentEventIndex, selectEvent } from "./steps";
 import { simplify } from "./terms";
 
-/** Format an event's time: absolute for a fault, and relative to the last fault otherwise. */
-const formatEventTime = (rec: Recording, { t: time, kind }: Event) => {
-  if (rec.data.from !== undefined) return `${Math.round(time - rec.data.start)} ms`;
-  if (kind === "fault")
-    return rec.data.live ? formatClockTime(rec, time, 1000) : `${Math.round(time - rec.data.start)} ms`;
-  const isFault = (event: Event) => event.kind === "fault";
-  const fault =
-    rec.data.events.findLast((event) => isFault(event) && event.t <= time + 40) ??
-    (rec.data.live ? undefined : rec.data.events.find(isFault));
-  const ms = Math.round(time - (fault ? fault.t : rec.data.start));
-  if (rec.data.live && (!fault || ms > 10_000)) return formatClockTime(rec, time, 1000);
-  return `${ms < 0 ? "−" : "+"}${Math.abs(ms) < 1000 ? `${Math.abs(ms)} ms` : `${Math.abs(ms / 1000).toFixed(1)} s`}`;
-};
+const LIVE_INTERVAL_MS_MAX = 10_000; // A later event has nothing to do with the fault.
+
+/** Format an event's time as the interval since the preceding fault. A fault, or an event before any, gets the clock's. */
+function formatEventTime(rec: Recording, event: Event): string {
+  const { events, live, start, from } = rec.data;
+  const fault = events.slice(0, events.indexOf(event) + 1).findLast((other) => other.kind === "fault");
+  const ms = Math.round(event.t - (fault?.t ?? 0));
+  if (from === undefined && fault && fault !== event && !(live && ms > LIVE_INTERVAL_MS_MAX))
+    return ms < 1000 ? `+${ms} ms` : `+${(ms / 1000).toFixed(1)} s`;
+  return live ? formatClockTime(rec, event.t, 1000) : `${Math.round(event.t - start)} ms`;
+}
 
 export const announcement = signal(""); // The latest event for screen readers, updated every two seconds. Games announce their own.
 setInterval(() => {
   if (recording.value?.data.from === undefined)
-    announcement.value = recording.value?.data.events.findLast((event) => event.t <= t.value)?.text ?? "";
+    announcement.value = recording.value?.data.events[currentEventIndex.value]?.text ?? "";
 }, 2000);
 
 /** A key that changes once per event, so that the event list is not rendered on every frame. */
 const currentEventKey = computed(() => {
-  const events = recording.value?.data.events ?? [],
-    index = events.findLastIndex((event) => event.t <= t.value);
+  t.value; // A live recording gains events without being replaced.
+  const events = recording.value?.data.events ?? [];
+  const index = currentEventIndex.value;
   return `${index} of ${events.length} ${events[index]?.t}`;
 });
 
@@ -44,11 +43,11 @@ function scrollWithin(container: Element, item: Element): void {
 export function EventList() {
   currentEventKey.value;
   const rec = recording.value!,
-    now = t.peek(),
     events = rec.data.events.filter(
       (event) => (rec.data.live || event.t >= (rec.data.from ?? rec.data.start)) && simplify(event.text),
     );
-  const current = events.findLastIndex((event) => event.t <= now);
+  const reached = new Set(rec.data.events.slice(0, currentEventIndex.peek() + 1));
+  const current = events.findLastIndex((event) => reached.has(event));
   const list = useRef<HTMLOListElement>(null);
   useEffect(() => {
     if (inspectedNode.peek() !== null) return; // Keep the inspector in view.
@@ -65,7 +64,7 @@ export function EventList() {
           <li key={i} class={`${event.kind} ${i === current ? "current" : i > current ? "later" : ""}`}>
             <button
               onClick={() => {
-                seek(clampTime(event.t));
+                seek(selectEvent(event));
                 selected.value = null;
               }}
             >
@@ -82,11 +81,10 @@ export function EventList() {
 /** The position within the steps of a counterexample. */
 export function StepCounter() {
   const rec = recording.value!;
-  const now = t.value;
   return (
     <p class="clock">
       <small>step&nbsp;</small>
-      {rec.data.events.filter((event) => event.t <= now).length}
+      {currentEventIndex.value + 1}
       <small>&nbsp;of {rec.data.events.length}</small>
     </p>
   );

@@ -84,6 +84,10 @@ function mergeLiveVotes(rec: Recording, node: number, now: number, sampled: Slot
   return (votes.length ? votes : sampled).slice(-RECENT_SLOTS);
 }
 
+/** Return a node's adu from its reports of progress, unless there is no data for it. */
+const getReportedAdu = (rec: Recording, node: number, now: number) =>
+  rec.state(node, now).role === "unknown" ? undefined : rec.adu(node, now);
+
 function PaxosVariables({ node }: { node: number }) {
   const rec = recording.value!,
     now = t.value,
@@ -93,7 +97,7 @@ function PaxosVariables({ node }: { node: number }) {
   return (
     <>
       <h3>Proposer</h3>
-      <Variable name="crnd" value={state?.crnd} meaning={isProposing ? "its current round" : "its round, not in use"} />
+      <Variable name="crnd" value={state?.crnd} meaning={isProposing ? "its current round" : "it is not proposing"} />
       <h3>Acceptor</h3>
       <Variable name="rnd" value={state?.rnd} meaning="highest round promised" />
       <SlotTable
@@ -102,7 +106,11 @@ function PaxosVariables({ node }: { node: number }) {
         empty={state ? "No recent votes" : "No recorded votes"}
       />
       <h3>Learner</h3>
-      <Variable name="adu" value={rec.data.live ? rec.adu(node, now) : state?.adu} meaning="all decided up to here" />
+      <Variable
+        name="adu"
+        value={rec.data.live ? getReportedAdu(rec, node, now) : state?.adu}
+        meaning="all decided up to here"
+      />
     </>
   );
 }
@@ -118,7 +126,11 @@ function BackupVariables({ node }: { node: number }) {
       <Variable name="backups" value={state?.members.slice(1).join(", ")} meaning="in order of succession" />
       <h3>Log</h3>
       {state && <SlotTable columns={["slot", "view", "command"]} rows={state.entries} empty="No recent entries" />}
-      <Variable name="adu" value={state?.adu ?? rec.adu(node, t.value)} meaning="all committed up to here" />
+      <Variable
+        name="adu"
+        value={state?.adu ?? getReportedAdu(rec, node, t.value)}
+        meaning="all committed up to here"
+      />
     </>
   );
 }

@@ -2,13 +2,32 @@
 import { selectedInstance } from "./epaxos/panel";
 import { isHelpOpen } from "./help";
 import { selectMessage } from "./messages";
-import { clampTime, step, togglePlayback, toggleReverse } from "./playback";
+import { clampTime, togglePlayback, toggleReverse } from "./playback";
 import { followLive, inspectedNode, live, recording, seek, selected, t } from "./state";
+import { step } from "./steps";
+
+/**
+ * If a key removes the focused control, as a rewind does in a lesson, focus the nearest group that remains.
+ *
+ * The focus would otherwise fall to the body, and the user would have to tab through the whole page again.
+ */
+function keepFocusNear(target: Element): void {
+  const groups = [...document.querySelectorAll<HTMLElement>("[tabindex='-1']")].filter((group) =>
+    group.contains(target),
+  );
+  requestAnimationFrame(() => {
+    if (document.activeElement === document.body)
+      groups.findLast((group) => group.isConnected)?.focus({ preventScroll: true });
+  });
+}
 
 export function onKeyDown(event: KeyboardEvent): void {
-  if (!recording.value || (event.target as Element).matches("input, select")) return;
-  if (event.key === " " && (event.target as Element).matches("button:focus-visible")) return; // Let Space activate the focused button.
-  const isOnTimeline = (event.target as Element).matches(".line"),
+  const target = event.target as Element;
+  if (!recording.value || target.matches("input, select, textarea")) return;
+  if (event.altKey || event.ctrlKey || event.metaKey) return; // These are the browser's shortcuts, such as Back.
+  if (event.key === " " && target.matches("button:focus-visible, summary")) return; // Let Space activate the control.
+  keepFocusNear(target);
+  const isOnTimeline = target.matches(".line"),
     { start, end } = recording.value.data;
   const stride = isOnTimeline ? (end - start) / 100 : 1;
   if (isOnTimeline && (event.key === "Home" || event.key === "End")) {

@@ -1,16 +1,7 @@
 // Movement of the playback position.
 import type { Recording } from "./recording";
 import { backwards, isFollowingLive, live, playing, recording, reducedMotion, seek, speed, t } from "./state";
-
-/** Return the time of the next or previous event. */
-function adjacentEventTime(direction: 1 | -1): number {
-  const rec = recording.value!,
-    times = rec.data.events.map((event) => event.t).filter((time) => time >= rec.data.start);
-  const next = direction > 0 ? times.find((time) => time > t.value) : times.findLast((time) => time < t.value);
-  return next ?? (direction > 0 ? rec.data.end : rec.data.start);
-}
-
-export const step = (direction: 1 | -1) => seek(adjacentEventTime(direction));
+import { moveByEvent } from "./steps";
 
 export function togglePlayback(): void {
   const { start, end, growing } = recording.value!.data;
@@ -45,7 +36,7 @@ export function tick(now: number): void {
   if (rec && playing.value && !isFollowingLive.value && reducedMotion.matches && rec.data.from === undefined) {
     // With reduced motion, step from event to event.
     if (now - lastStepAt > REDUCED_MOTION_STEP_MS) {
-      t.value = adjacentEventTime(backwards.value ? -1 : 1);
+      moveByEvent(backwards.value ? -1 : 1);
       lastStepAt = now;
       if (hasPlaybackEnded(rec)) seek(t.value);
     }

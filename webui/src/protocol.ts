@@ -30,6 +30,8 @@ export interface BackupState {
   adu: number;
   entries: SlotValue[];
   acked: Record<number, number>;
+  /** Absent from the samples of nodes that run an older version. */
+  start?: number;
 }
 
 export type ProtocolState = PaxosState | Phase1State | BackupState;

@@ -2,68 +2,84 @@
 import "./protocol.css";
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
-import type { BackupState, Phase1State } from "./protocol";
+import { Views } from "./backup_views";
+import type { Phase1State } from "./protocol";
+import type { Recording } from "./recording";
 import { inspectedNode, recording, t } from "./state";
+import { Tally } from "./tally";
 import { isIntroduced } from "./terms";
-
-/** One circle per node, filled if the node is counted. */
-function Tally(props: { title: string; nodes: number[]; counted: number[]; children: ComponentChildren }) {
-  return (
-    <p class="tally">
-      <b>{props.title}</b>
-      <span role="img" aria-label={`Counted nodes: ${props.counted.join(", ") || "none"}`}>
-        {props.nodes.map((node) => (
-          <i class={props.counted.includes(node) ? `counted n${node}` : ""} data-node={node} />
-        ))}
-      </span>
-      <span>{props.children}</span>
-    </p>
-  );
-}
+import { getViolatedSlot, getViolation } from "./violation";
 
 const formatCount = (count: number, noun: string, quorum: number) =>
   `${count} ${noun}${count === 1 ? "" : "s"}, ${count >= quorum ? "a quorum" : `${quorum} needed`}`;
 
-/** The votes that the promises report for one slot, and the value that the proposer must therefore pick. */
-function ReportedVotes({ node, phase1 }: { node: number; phase1: Phase1State }) {
-  const { data } = recording.value!,
-    [pickedSlot, pickSlot] = useState(data.slot),
-    slots = Array.from({ length: phase1.sampled_stop - phase1.first }, (_, i) => phase1.first + i);
-  const reportsFor = (slot: number) =>
-    Object.entries(phase1.promises).map(([acceptor, votes]) => {
-      const [, vrnd, value] = votes.find((vote) => vote[0] === slot) ?? [slot, -1, -1];
-      return { acceptor, vrnd, value: value < 0 ? "" : `“${data.values[value]}”` };
-    });
-  const slot = slots.find((other) => other === pickedSlot) ?? phase1.first,
-    reports = reportsFor(slot),
-    highest = reports.reduce((a, b) => (b.vrnd > a.vrnd ? b : a)),
-    hasQuorum = reports.length >= phase1.quorum;
-  let conclusion: ComponentChildren;
-  if (!hasQuorum)
-    conclusion = phase1.is_done
+/** What one promise says about a slot. A vrnd of -1 stands for no vote. */
+interface Report {
+  acceptor: number;
+  vrnd: number;
+  value: string;
+}
+
+function listReports(rec: Recording, phase1: Phase1State, slot: number): Report[] {
+  return Object.entries(phase1.promises).map(([acceptor, votes]) => {
+    const [, vrnd, value] = votes.find((vote) => vote[0] === slot) ?? [slot, -1, -1];
+    return { acceptor: Number(acceptor), vrnd, value: value < 0 ? "" : `“${rec.data.values[value]}”` };
+  });
+}
+
+const findHighest = (reports: Report[]) => reports.reduce((a, b) => (b.vrnd > a.vrnd ? b : a));
+
+/** Explain what the reports require of the proposer. It knows nothing else, even where a disabled rule makes them false. */
+function explainReports(node: number, phase1: Phase1State, slot: number, reports: Report[]): ComponentChildren {
+  if (reports.length < phase1.quorum)
+    return phase1.is_done
       ? `Node ${node} ended phase 1 without a quorum, so it can miss a value that is already chosen.`
       : `Node ${node} cannot propose yet: the other acceptors may have chosen a value that it has not seen.`;
-  else if (!slots.length)
-    conclusion = `No promise reported a vote from slot ${slot} on, so node ${node} may propose any value.`;
-  else if (highest.vrnd < 0)
-    conclusion = (
+  if (slot >= phase1.stop)
+    return `No promise reported a vote from slot ${slot} on, so node ${node} may propose any value.`;
+  const highest = findHighest(reports);
+  if (highest.vrnd < 0)
+    return (
       <>
         <b>
           Node {node} must fill slot {slot} with {isIntroduced("no-op") ? "a no-op" : "an empty command"}.
         </b>{" "}
-        No acceptor in this quorum voted there, so no value was chosen, and the gap would block later slots.
+        No promise reported a vote there, and the gap would block later slots.
       </>
     );
-  else
-    conclusion = (
-      <>
-        <b>
-          Node {node} must propose {highest.value || `the value of round ${highest.vrnd}`} in slot {slot}.
-        </b>{" "}
-        Node {highest.acceptor} voted for it in round {highest.vrnd}, the highest vrnd reported. A quorum may already
-        have chosen it, and a chosen value must never change.
-      </>
-    );
+  return (
+    <>
+      <b>
+        Node {node} must propose {highest.value || `the value of round ${highest.vrnd}`} in slot {slot}.
+      </b>{" "}
+      Node {highest.acceptor} voted for it in round {highest.vrnd}, the highest vrnd reported. A quorum may already have
+      chosen it, and a chosen value must never change.
+    </>
+  );
+}
+
+/** Point out a vote in an earlier round that the slot table shows and the acceptor's promise does not. */
+function UnreportedVote({ report, slot, crnd }: { report: Report; slot: number; crnd: number }) {
+  const rec = recording.value!;
+  if (!rec.data.proposals) return null;
+  const vote = [...rec.votesFor(report.acceptor, slot, t.value)].find(({ rnd }) => report.vrnd < rnd && rnd < crnd);
+  return vote ? <span class="fault">, but has voted in round {vote.rnd}</span> : null;
+}
+
+/** The votes that the promises report for one slot, and the value that the proposer must therefore pick. */
+function ReportedVotes({ node, phase1 }: { node: number; phase1: Phase1State }) {
+  const rec = recording.value!;
+  const [pickedSlot, pickSlot] = useState<number>();
+  const sampled = Array.from({ length: phase1.sampled_stop - phase1.first }, (_, i) => phase1.first + i);
+  const slots = [...new Set([...sampled, rec.data.slot ?? phase1.first])].sort((a, b) => a - b);
+  const slot = slots.find((other) => other === pickedSlot) ?? rec.data.slot ?? phase1.first;
+  const reports = listReports(rec, phase1, slot);
+  const highest = reports.length >= phase1.quorum ? findHighest(reports) : undefined;
+  let omission = "";
+  if (slot < phase1.first)
+    omission = `Node ${node} had decided slot ${slot}, so the promises start at slot ${phase1.first}.`;
+  else if (slot >= phase1.sampled_stop && slot < phase1.stop)
+    omission = `The reports for slot ${slot} are not recorded.`;
   return (
     <div class="reports">
       {slots.length > 1 && (
@@ -78,63 +94,109 @@ function ReportedVotes({ node, phase1 }: { node: number; phase1: Phase1State }) 
           {phase1.stop > phase1.sampled_stop && <option disabled>{phase1.stop - phase1.sampled_stop} more</option>}
         </select>
       )}
-      <ol>
-        {reports.map(({ acceptor, vrnd, value }) => (
-          <li>
-            <b class={`n${acceptor}`}>Node {acceptor}</b> reported{" "}
-            {vrnd < 0 ? (
-              "no vote"
-            ) : (
-              <span class={hasQuorum && vrnd === highest.vrnd ? "highest" : ""}>
-                vrnd {vrnd}
-                {value && `, vval ${value}`}
-              </span>
-            )}
-          </li>
-        ))}
-      </ol>
-      <p class="conclusion">{conclusion}</p>
+      {!omission && (
+        <ol>
+          {reports.map((report) => (
+            <li>
+              <b class={`n${report.acceptor}`}>Node {report.acceptor}</b> reported{" "}
+              {report.vrnd < 0 ? (
+                "no vote"
+              ) : (
+                <span class={report.vrnd === highest?.vrnd ? "highest" : ""}>
+                  vrnd {report.vrnd}
+                  {report.value && `, vval ${report.value}`}
+                </span>
+              )}
+              <UnreportedVote report={report} slot={slot} crnd={phase1.crnd} />
+            </li>
+          ))}
+        </ol>
+      )}
+      <p class="conclusion">{omission || explainReports(node, phase1, slot, reports)}</p>
     </div>
   );
 }
 
-/** The votes for the leader's first undecided slot, or for its last decided one if it is idle. */
-function Phase2({ node, rnd }: { node: number; rnd: number }) {
-  const rec = recording.value!,
-    now = t.value,
-    { nodes } = rec.data,
-    state = rec.protocolState("paxos", node, now),
-    quorum = state?.quorum ?? rec.data.quorum,
-    adu = Math.max(rec.adu(node, now), state?.adu ?? -1);
+/** A leader or candidate. Its round is -1 if it is not recorded. */
+interface Proposer {
+  node: number;
+  rnd: number;
+  isLeader: boolean;
+}
+
+/** The votes for the slot of the violation, else for the leader's first undecided slot, else for its last decided one. */
+function Phase2({ proposer: { node, rnd, isLeader } }: { proposer: Proposer }) {
+  const rec = recording.value!;
+  const now = t.value;
+  const { nodes } = rec.data;
+  const state = rec.protocolState("paxos", node, now);
+  const quorum = state?.quorum ?? rec.data.quorum;
+  const adu = Math.max(rec.adu(node, now), state?.adu ?? -1);
   const votersFor = (slot: number) =>
     nodes.filter((voter) => [...rec.votesFor(voter, slot, now)].some((vote) => vote.rnd === rnd));
-  const slot = votersFor(adu + 1).length ? adu + 1 : adu,
-    voters = votersFor(slot);
-  if (!voters.length) return null;
+  const violatedSlot = getViolatedSlot(rec);
+  const slot = violatedSlot ?? (votersFor(adu + 1).length ? adu + 1 : adu);
+  const voters = votersFor(slot);
+  if (!voters.length && !(isLeader && violatedSlot !== undefined)) return null;
+  let outcome = formatCount(voters.length, "vote", quorum);
+  if (slot > adu) {
+    if (voters.length >= quorum) outcome += `: chosen, but node ${node} does not know yet`;
+  } else if (voters.length >= quorum || violatedSlot === undefined) outcome = "decided";
+  else outcome += `; node ${node} treats the slot as decided`;
   return (
     <Tally title={`Phase 2, slot ${slot}`} nodes={nodes} counted={voters}>
-      {slot <= adu ? "decided" : formatCount(voters.length, "vote", quorum)}
-      {slot > adu && voters.length >= quorum && `: chosen, but node ${node} does not know yet`}
+      {outcome}
     </Tally>
   );
 }
 
-/** Both phases of the inspected proposer, or else of the one with the highest round. */
-function PaxosQuorums() {
-  const rec = recording.value!,
-    now = t.value;
+/** Return the round in which a leader or candidate proposes, or -1 if it is not recorded. */
+function findOwnRound(rec: Recording, node: number, now: number): number {
+  const state = rec.state(node, now);
+  const sample = rec.protocolState("paxos", node, now);
+  if (state.rnd >= 0 && rec.proposer(state.rnd) === node) return Math.max(state.rnd, sample?.crnd ?? -1);
+  // A real node is sampled only when it sends, so its latest sample may still hold the round of an earlier attempt.
+  const earlier = rec.protocolState("paxos", node, state.t);
+  return sample && sample.crnd === sample.rnd && sample.crnd !== earlier?.crnd ? sample.crnd : -1;
+}
+
+/** Return the inspected proposer, else one whose round the violation names, else the one with the highest round. */
+function chooseProposer(rec: Recording, now: number): Proposer | undefined {
   const proposers = rec.data.nodes
-    .flatMap((node) => {
-      const { role, rnd: shownRnd } = rec.state(node, now),
-        rnd = Math.max(shownRnd, rec.protocolState("paxos", node, now)?.rnd ?? -1);
-      return role === "leader" || (role === "candidate" && rec.proposer(rnd) === node) ? [{ node, rnd }] : [];
-    })
+    .map((node) => ({ node, role: rec.state(node, now).role }))
+    .filter(({ role }) => role === "leader" || role === "candidate")
+    .map(({ node, role }) => ({ node, rnd: findOwnRound(rec, node, now), isLeader: role === "leader" }))
     .sort((a, b) => b.rnd - a.rnd);
-  const proposer = proposers.find(({ node }) => node === inspectedNode.value) ?? proposers[0];
-  if (!proposer) return <p>No proposer is active. The next one needs promises from a quorum.</p>;
-  const { node, rnd } = proposer,
-    phase1 = rec.protocolState("phase1", node, now),
-    promised = Object.keys(phase1?.promises ?? {}).map(Number);
+  return (
+    proposers.find(({ node }) => node === inspectedNode.value) ??
+    proposers.find(({ rnd }) => getViolation(rec).rounds.includes(rnd)) ??
+    proposers[0]
+  );
+}
+
+function PaxosQuorums() {
+  const rec = recording.value!;
+  const now = t.value;
+  const proposer = chooseProposer(rec, now);
+  if (!proposer) {
+    const unknown = rec.data.nodes.filter((node) => rec.state(node, now).role === "unknown");
+    return unknown.length ? (
+      <p>
+        No proposer is known, but there is no data for node{unknown.length > 1 && "s"} {unknown.join(", ")}.
+      </p>
+    ) : (
+      <p>No proposer is active. The next one needs promises from a quorum.</p>
+    );
+  }
+  const { node, rnd, isLeader } = proposer;
+  if (rnd < 0)
+    return (
+      <p>
+        Node {node} {isLeader ? "leads" : "is a candidate"}. Its round and its promises are not recorded at this time.
+      </p>
+    );
+  const phase1 = rec.protocolState("phase1", node, now);
+  const promised = Object.keys(phase1?.promises ?? {}).map(Number);
   return (
     <>
       {phase1?.crnd === rnd ? (
@@ -148,54 +210,10 @@ function PaxosQuorums() {
         <p>
           {rnd === node
             ? `Round ${rnd} is the first of its epoch. Nobody can have voted before it, so it needs no phase 1.`
-            : `No promises are recorded for round ${rnd}.`}
+            : `Node ${node} ${isLeader ? "leads" : "runs phase 1"} in round ${rnd}. No promises are recorded for it.`}
         </p>
       )}
-      <Phase2 node={node} rnd={rnd} />
-    </>
-  );
-}
-
-function Acknowledgments({ primary: { adu, entries, acked } }: { primary: BackupState }) {
-  const slot = entries.some((entry) => entry[0] > adu) ? adu + 1 : adu,
-    required = Object.keys(acked).map(Number),
-    counted = required.filter((node) => slot <= adu || acked[node]! >= slot);
-  if (slot < 0) return null;
-  return (
-    <Tally title={`Slot ${slot}`} nodes={required} counted={counted}>
-      {slot <= adu ? "committed" : `${counted.length} of ${required.length} acknowledgments; a commit needs all`}
-    </Tally>
-  );
-}
-
-/** Each view that a running node considers current, newest first. */
-function Views() {
-  const rec = recording.value!,
-    views = new Map<string, { state: BackupState; nodes: number[] }>();
-  for (const node of rec.data.nodes) {
-    const state = rec.protocolState("backup", node, t.value);
-    if (!state || ["down", "diverged"].includes(rec.state(node, t.value).role)) continue;
-    const key = `${state.view} ${state.members}`,
-      view = views.get(key) ?? views.set(key, { state, nodes: [] }).get(key)!;
-    view.nodes.push(node);
-    if (state.role === "primary") view.state = state;
-  }
-  if (!views.size) return <p>No views are recorded at this time.</p>;
-  const sorted = [...views.values()].sort((a, b) => b.state.view - a.state.view);
-  return (
-    <>
-      {sorted.map(({ state, nodes }) => (
-        <div class="view">
-          <p>
-            <b>View {state.view}:</b> <b class={`n${state.members[0]}`}>primary {state.members[0]}</b>, backups{" "}
-            {state.members.slice(1).join(", ") || "none"}. Current on node{nodes.length > 1 && "s"} {nodes.join(", ")}.
-          </p>
-          {state.role === "primary" && <Acknowledgments primary={state} />}
-        </div>
-      ))}
-      {sorted.filter(({ state }) => state.role === "primary").length > 1 && (
-        <p class="fault">More than one node acts as primary.</p>
-      )}
+      <Phase2 proposer={proposer} />
     </>
   );
 }

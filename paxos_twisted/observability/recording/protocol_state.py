@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from paxos_twisted.common.types import NO_ROUND, Role
 from paxos_twisted.consensus.engine import Engine
 from paxos_twisted.consensus.multipaxos.proposer import Proposer
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
@@ -31,6 +32,7 @@ class PaxosState(msgspec.Struct, frozen=True, tag="paxos"):
     """A node's proposer, acceptor and learner variables."""
 
     crnd: int
+    """The round in which the node proposes or last ran phase 1, or -1."""
     rnd: int
     adu: int
     quorum: int
@@ -61,6 +63,8 @@ class BackupState(msgspec.Struct, frozen=True, tag="backup"):
     entries: list[SlotValue]
     acked: dict[int, int]
     """On a primary, the last slot acknowledged by each node that a commit requires."""
+    start: int = 0
+    """On a primary, the first slot that is not known to be committed in an earlier view."""
 
 
 ProtocolState = PaxosState | Phase1State | BackupState
@@ -101,7 +105,12 @@ class ProtocolSampler:
             for slot in _select_slots(engine.adu, acceptor.votes.stop)
             if (vote := acceptor.votes.find(slot))
         ]
-        return PaxosState(engine.proposer.crnd, acceptor.rnd, engine.adu, len(engine.members) // 2 + 1, votes)
+        # A proposer starts out with its node's ID as `crnd`, also after a restart. Only the first leader of an epoch
+        # uses that round.
+        crnd = engine.proposer.crnd
+        if crnd == engine.node and engine.role == Role.FOLLOWER:
+            crnd = NO_ROUND
+        return PaxosState(crnd, acceptor.rnd, engine.adu, len(engine.members) // 2 + 1, votes)
 
     def _sample_phase1(self, proposer: Proposer, quorum: int) -> Phase1State:
         first = proposer.adu + 1
@@ -125,10 +134,12 @@ class ProtocolSampler:
             if (entry := engine.log.entries.find(slot))
         ]
         acked: dict[int, int] = {}
+        start = 0
         if (primary := engine.primary) is not None:
+            start = primary.announced_start
             acked = {peer: primary.followers[peer].acked for peer in sorted(primary.required)}
             acked[engine.node] = primary.acked
-        return BackupState(engine.view.number, engine.view.members, engine.role, engine.adu, entries, acked)
+        return BackupState(engine.view.number, engine.view.members, engine.role, engine.adu, entries, acked, start)
 
 
 def _select_slots(adu: int, stop: int) -> range:

@@ -3,6 +3,7 @@ import "./panel.css";
 import { computed, signal } from "@preact/signals";
 import { getInstanceName, lastIndexAt } from "../recording";
 import { inspectedNode, playing, recording, seek, t } from "../state";
+import { getViolation } from "../violation";
 import { DependencyGraph } from "./graph";
 import { STATUSES, getPath, replay, sliceAround, type Instance } from "./model";
 import { nameInstance } from "./names";
@@ -35,11 +36,13 @@ function select(instance: Instance): void {
   seek(t.value);
 }
 
-/** Choose the instance to explain: the selected one, else a recent one on the slow path, else the newest. */
+/** Choose the instance to explain: the selected one, else the violation's, else a recent slow one, else the newest. */
 function chooseFocus(all: Instance[]): Instance | undefined {
   const { nodes, from = -Infinity } = recording.value!.data;
+  const violated = getViolation(recording.value!).slots;
   return (
     all.find((instance) => instance.name === selectedInstance.value) ??
+    violated.map((name) => all.find((instance) => instance.name === name)).find(Boolean) ??
     all.slice(-nodes.length).findLast((instance) => instance.startedAt >= from && getPath(instance) === "slow") ??
     all.at(-1)
   );
