@@ -1,6 +1,6 @@
 """Actions of the live web UI: partition, delay or heal a node, or transfer leadership."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Final
 
 from paxos_twisted.common.types import NodeId
@@ -25,6 +25,6 @@ def rules_for_action(action: str, node: NodeId) -> list[str]:
     return [FAULT_RULES[action].format(node=node)] if action in FAULT_RULES else []
 
 
-def action_for_rules(rules: Sequence[str]) -> str:
-    """Return the action that corresponds to a node's fault rules, or "" if it has none."""
-    return PARTITION if "partition" in " ".join(rules) else SLOW if rules else ""
+def describe_rules(rules: str, node: NodeId) -> str:
+    """Return the action that gives `node` exactly these fault rules, or else the rules themselves."""
+    return next((action for action, rule in FAULT_RULES.items() if rule.format(node=node) == rules), rules)

@@ -78,9 +78,8 @@ NodeRecordings = Mapping[NodeId, tuple[int, RecordingUpdate]]
 def render_recording(config: Config, recordings: NodeRecordings, earlier: NodeRecordings | None = None) -> str:
     """Render an HTML playback page. `earlier` supplies the recordings of nodes that have since failed."""
     shared = config.shared
-    failed = {node: segments for node, segments in (earlier or {}).items() if node not in recordings}
     recording = Recording(shared.cluster, shared.engine, shared.application, config.members, 0)
-    return recording.render_captured_html({**failed, **recordings}, failed)
+    return recording.render_captured_html({**(earlier or {}), **recordings})
 
 
 def trace_request(apis: Mapping[NodeId, AdminClient], request_id: str, *, slowest: bool) -> RequestTrace:

@@ -100,10 +100,8 @@ class _ProxyRequestHandler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         try:
             code, content_type, body = self.server.route(self.command, self.path)
-        except NodeNotListeningError:
-            return  # Send no response, so that the UI can distinguish a dead node from an unresponsive one.
         except NodeError as error:
-            code = 502
+            code = 503 if isinstance(error, NodeNotListeningError) else 502  # The page shows 503 as a dead node.
             content_type = TEXT_PLAIN
             body = str(error).encode()
         self.send_response(code)

@@ -20,6 +20,8 @@ class NodeEvent(msgspec.Struct, frozen=True, omit_defaults=True):
     """The node that the event refers to, if any. In a leader event, -1 means that no leader is known."""
     rnd: int | None = None
     cause: str = ""
+    duration_ms: int = 0
+    """The length of the stall that a "resumed" event ends."""
 
 
 def to_node_event(event: engine_events.Event) -> NodeEvent | None:
@@ -73,9 +75,9 @@ class EventLog:
         self.listener: Callable[[NodeEvent], None] | None = None
         """Optional callback that receives each new event, without its timestamp."""
 
-    def record(self, event: str, peer: int | None = None) -> None:
+    def record(self, event: str, peer: int | None = None, *, cause: str = "", duration_ms: int = 0) -> None:
         """Append an event with the current time."""
-        self._add(NodeEvent(0, event, peer))
+        self._add(NodeEvent(0, event, peer, cause=cause, duration_ms=duration_ms))
 
     def on_event(self, event: engine_events.Event) -> None:
         """Append an engine event if its type is logged."""

@@ -59,9 +59,7 @@ class FakeSegment(msgspec.Struct):
 def test_live_ui_recovers_from_backward_clock_step(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = Clock()
     live_ui = LiveUi(Mock(), clock, lambda: None)
-    live_ui.recorder = Mock(
-        take_segment=lambda: FakeSegment(to_wall_time_ns(0) // 1000), all_events=list, fault_rules=list
-    )
+    live_ui.recorder = Mock(take_segment=lambda: FakeSegment(to_wall_time_ns(0) // 1000), all_events=list)
     monkeypatch.setattr(time, "monotonic_ns", lambda: 0)
     after = 0
     for wall_ms in NOW_MS, NOW_MS + DAY_MS, NOW_MS + 2000, NOW_MS + 3000:

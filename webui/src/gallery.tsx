@@ -2,8 +2,7 @@
 import "./gallery.css";
 import { signal } from "@preact/signals";
 import { Recording, curlQuotes, type RecordingData } from "./recording";
-import { SERVER_UNREACHABLE } from "./actions";
-import { connect, link, route } from "./server";
+import { SERVER_UNREACHABLE, connect, link, route } from "./server";
 import { showCounterexample } from "./state";
 import type { View } from "./view";
 

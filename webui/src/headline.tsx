@@ -1,5 +1,6 @@
 // The sentence at the top of the page, which sums up the cluster at the playback position.
 import { StepCounter } from "./events";
+import { PROBLEMS, getCondition, isQuorumLost } from "./health";
 import type { Recording } from "./recording";
 import { formatClockTime } from "./sequence";
 import { recording, t } from "./state";
@@ -39,34 +40,50 @@ function describeClientActivity(rec: Recording, now: number): string {
 
 const COUNT_WORDS = ["Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"]; // Spelled out, because a digit would read as a node ID.
 
+const formatNodes = (nodes: number[]) => `node${nodes.length > 1 ? "s" : ""} ${formatList(nodes)}`;
+
+/** Name the first broken link between nodes that are otherwise up, if there is one. */
+function describeBrokenLink(rec: Recording, now: number, healthy: number[]): string {
+  for (const node of healthy) {
+    const unheard = healthy.filter((peer) => !rec.canReceive(node, peer, now));
+    if (unheard.length) return `Node ${node} receives nothing from ${formatNodes(unheard)}.`;
+  }
+  return "";
+}
+
 /** Summarize the current node and link faults. */
 function describeHealth(rec: Recording, now: number): string {
-  const { nodes } = rec.data,
-    withRole = (role: string) => nodes.filter((node) => rec.state(node, now).role === role);
-  const isUnreachable = (node: number) =>
-    rec.peers(node, now).length > 0 && rec.peers(node, now).every((peer) => !rec.canReceive(peer, node, now));
-  const partitioned = nodes.filter((node) => rec.isPartitioned(node, now)),
-    unresponsive = nodes.filter(
-      (node) => withRole("paused").includes(node) || (isUnreachable(node) && !partitioned.includes(node)),
+  const { nodes } = rec.data;
+  const byCondition = Object.groupBy(nodes, (node) => getCondition(rec, node, now));
+  const sentences = PROBLEMS.filter((problem) => byCondition[problem]).map(
+    (problem) => `${formatSubject(byCondition[problem]!)} ${problem}.`,
+  );
+  const brokenLink = describeBrokenLink(rec, now, byCondition.up ?? []);
+  if (brokenLink) sentences.push(brokenLink);
+  if (byCondition.unknown) sentences.push(`There is no data for ${formatNodes(byCondition.unknown)}.`);
+  if (!sentences.length) sentences.push("All nodes are up.");
+  const faulty = nodes.filter((node) => !["", "partition"].includes(rec.fault(node, now)));
+  if (faulty.length) sentences.push(`Message faults are set on ${formatNodes(faulty)}.`);
+  return sentences.join(" ");
+}
+
+/** Say which nodes serve clients, or why none does. */
+function Leadership({ rec, now }: { rec: Recording; now: number }) {
+  const { nodes, leaderless } = rec.data;
+  const leader = rec.leader(now);
+  const hasQuorum = !isQuorumLost(rec, now);
+  // A leader that has lost its quorum needs a timeout to notice, and in no-partitions mode it keeps serving.
+  if (leader && !leaderless)
+    return (
+      <>
+        Node <b class={`n${leader}`}>{leader}</b> leads{hasQuorum || <b class="fault"> without a quorum</b>}.
+      </>
     );
-  const problems = (
-    [
-      [withRole("down"), "down"],
-      [unresponsive, "unresponsive"],
-      [partitioned, "partitioned"],
-      [withRole("fenced"), "fenced"],
-      [withRole("diverged"), "out of service"],
-    ] as const
-  )
-    .filter(([ids]) => ids.length)
-    .map(([ids, status]) => `${formatSubject(ids)} ${status}.`);
-  if (problems.length) return problems.join(" ");
-  const formatNodes = (ids: number[]) => `node${ids.length > 1 ? "s" : ""} ${formatList(ids)}`;
-  for (const node of nodes) {
-    const unreachablePeers = rec.peers(node, now).filter((peer) => !rec.canReceive(node, peer, now));
-    if (unreachablePeers.length) return `Node ${node} receives nothing from ${formatNodes(unreachablePeers)}.`;
-  }
-  return withRole("unknown").length ? `There is no data for ${formatNodes(withRole("unknown"))}.` : "All nodes are up.";
+  if (!hasQuorum) return <b class="fault">There is no quorum.</b>;
+  if (leader) return <>{describeServingNodes(rec, now)}</>;
+  if (nodes.some((node) => rec.state(node, now).role === "unknown"))
+    return <>{leaderless ? "No node is known to serve." : "No leader is known."}</>;
+  return <b class="fault">{leaderless ? "No node serves." : "There is no leader."}</b>;
 }
 
 export function Headline() {
@@ -103,20 +120,12 @@ export function Headline() {
   return (
     <header>
       <h1>
-        {rec.data.leaderless && leader ? (
-          describeServingNodes(rec, now)
-        ) : leader ? (
-          <>
-            Node <b class={`n${leader}`}>{leader}</b> leads.
-          </>
-        ) : (
-          <b class="fault">There is no leader.</b>
-        )}{" "}
+        <Leadership rec={rec} now={now} />{" "}
         <span>
           {describeHealth(rec, now)}{" "}
           {slowWaits.length
             ? `${slowWaits.length === 1 ? "One client waits" : `${COUNT_WORDS[slowWaits.length - 2] ?? slowWaits.length} clients wait`}, ${Math.round(Math.max(...slowWaits))} ms so far.`
-            : leader
+            : leader && !isQuorumLost(rec, now)
               ? describeClientActivity(rec, now)
               : ""}
         </span>

@@ -20,6 +20,7 @@ export interface RecordingSegment {
   clients: number;
   protocol?: [t: number, state: ProtocolState][];
   gaps?: [from: number, to: number][];
+  views?: [t: number, members: number[], suspected: number[], fault: string][];
 }
 
 export interface NodeHealth {
@@ -27,13 +28,13 @@ export interface NodeHealth {
   is_disk_full: boolean;
   disk_bytes: number;
   disk_free_bytes: number;
+  incarnation?: string;
 }
 
 export interface RecordingUpdate {
   health?: NodeHealth | null;
   now: number;
   complete_until: number;
-  fault: string;
   event_history: Event[];
   segments: RecordingSegment[];
 }
@@ -74,6 +75,8 @@ export interface RecordingData {
   first_replica?: number;
   calls: Call[];
   links: [t: number, node: number, peer: number, canReceive: boolean][];
+  members: [t: number, node: number, members: number[]][];
+  faults: [t: number, node: number, fault: string][];
   /** Counterexamples only: the disabled rule, the failing slot and its proposals. */
   rule?: string;
   slot?: number;
@@ -94,8 +97,6 @@ export interface RecordingData {
   growing?: boolean;
   /** Exported recordings only: each node's clock offset in µs and its flight recorder data. */
   updates?: Record<string, [clockOffset: number, updates: RecordingUpdate]>;
-  /** Nodes that went down after their data was captured. */
-  down?: number[];
   /** Whether every node serves clients and there is no total log order. */
   leaderless?: boolean;
 }
@@ -118,7 +119,10 @@ export interface Event {
   node: number;
   kind: string;
   text: string;
+  /** Real nodes only. See `paxos_twisted.observability.recording.page.RecordedEvent`. */
   status?: string;
+  id?: number;
+  duration_ms?: number;
 }
 export interface Call {
   t: number;
@@ -157,7 +161,6 @@ const DOWN: State = { t: 0, role: "down", leader: 0, rnd: -1 };
 const UNKNOWN: State = { ...DOWN, role: "unknown" }; // A real node for which there is no data.
 const VOTES_SCANNED_MAX = 400; // Bounds the search for a slot's votes.
 const SAMPLE_LIFETIME_MS = 5_000; // A running node with no newer sample was not being polled.
-const EVENTS_MAX = 300; // Applies to live recordings.
 const INSTANCE_CHANGES_MAX = 100_000; // Applies to live recordings.
 /** The message families that are sent for every command. */
 export const REPLICATION_FAMILIES = ["phase 2", "pre-accept", "slow path", "commit"];
@@ -187,6 +190,9 @@ function insertSorted<T extends { t: number }>(entries: T[], entry: T): number {
   return index;
 }
 
+/** Return the rows under a key, which are created if necessary. */
+const getRows = <Key, Row>(rows: Map<Key, Row[]>, key: Key) => rows.get(key) ?? rows.set(key, []).get(key)!;
+
 export class Recording {
   readonly messages: Message[] = [];
   maxLatencyMs = 1;
@@ -206,6 +212,8 @@ export class Recording {
   private readonly timers = new Map<number, Timer[]>();
   private readonly progress = new Map<number, { t: number; adu: number }[]>();
   private readonly links = new Map<string, { t: number; canReceive: boolean }[]>(); // Keyed by "node peer".
+  private readonly memberships = new Map<number, { t: number; members: number[] }[]>();
+  private readonly faults = new Map<number, { t: number; fault: string }[]>();
 
   constructor(readonly data: RecordingData) {
     const columns = data.messages;
@@ -245,6 +253,8 @@ export class Recording {
     for (const [t, node, peer, silenceMs, timeoutMs] of data.timers)
       this.timers.get(node)!.push({ t, peer, silenceMs, timeoutMs });
     for (const [t, node, peer, canReceive] of data.links) this.link(node, peer, t, canReceive);
+    for (const [t, node, members] of data.members) this.setMembers(node, t, members);
+    for (const [t, node, fault] of data.faults) this.setFault(node, t, fault);
     for (const call of data.calls) this.call(call);
     this.updateSlowThreshold();
   }
@@ -272,8 +282,7 @@ export class Recording {
   }
 
   setProtocolState(node: number, t: number, state: ProtocolState): void {
-    const key = `${state.type} ${node}`;
-    insertSorted(this.protocol.get(key) ?? this.protocol.set(key, []).get(key)!, { t, state });
+    insertSorted(getRows(this.protocol, `${state.type} ${node}`), { t, state });
   }
 
   /** Record that the node knows all slots up to `adu` to be decided. */
@@ -284,8 +293,22 @@ export class Recording {
 
   /** Record whether a node receives messages from a peer. */
   link(node: number, peer: number, t: number, canReceive: boolean): void {
-    const key = `${node} ${peer}`;
-    insertSorted(this.links.get(key) ?? this.links.set(key, []).get(key)!, { t, canReceive });
+    if (canReceive !== this.canReceive(node, peer, t))
+      insertSorted(getRows(this.links, `${node} ${peer}`), { t, canReceive });
+  }
+
+  setMembers(node: number, t: number, members: number[]): void {
+    insertSorted(getRows(this.memberships, node), { t, members });
+  }
+
+  setFault(node: number, t: number, fault: string): void {
+    if (fault !== this.fault(node, t)) insertSorted(getRows(this.faults, node), { t, fault });
+  }
+
+  /** Discard the roles, links, members and faults of all nodes. */
+  clearHistory(): void {
+    for (const node of this.data.nodes) this.states.set(node, []);
+    for (const changes of [this.links, this.memberships, this.faults]) changes.clear();
   }
 
   call(call: Call): void {
@@ -296,9 +319,6 @@ export class Recording {
   }
   addInstanceChange(change: InstanceChange): void {
     insertSorted(this.data.instances, change);
-  }
-  addEvent(event: Event): void {
-    insertSorted(this.data.events, event);
   }
 
   updateSlowThreshold(): void {
@@ -322,8 +342,7 @@ export class Recording {
     drop([...this.votes.values(), ...this.progress.values()], detailsUntil, 1);
     this.data.instances.splice(0, this.data.instances.length - INSTANCE_CHANGES_MAX);
     drop([this.replies], t, 0);
-    drop([...this.states.values(), ...this.links.values(), ...this.protocol.values()], t, 1);
-    this.data.events.splice(0, this.data.events.length - EVENTS_MAX);
+    drop(this.protocol.values(), t, 1);
     for (const message of this.messages) if (message.cause && message.cause.t <= detailsUntil) message.cause = null;
     this.data.start = Math.max(this.data.start, t);
   }
@@ -331,8 +350,20 @@ export class Recording {
   // Queries
 
   state(node: number, t: number): State {
-    const history = this.states.get(node)!;
+    const history = this.states.get(node) ?? [];
     return history[lastIndexAt(history, t)] ?? (this.data.live ? UNKNOWN : DOWN);
+  }
+
+  /** Return the members that a node knows. */
+  members(node: number, t: number): number[] {
+    const history = this.memberships.get(node) ?? [];
+    return history[lastIndexAt(history, t)]?.members ?? this.data.nodes;
+  }
+
+  /** Return the message fault that was injected into a node: "", "partition", "slow" or the text of its rules. */
+  fault(node: number, t: number): string {
+    const history = this.faults.get(node) ?? [];
+    return history[lastIndexAt(history, t)]?.fault ?? "";
   }
 
   /** Whether the node inspector and the quorum panel support the engine. */
@@ -375,11 +406,25 @@ export class Recording {
     return running.includes(node) ? running.filter((other) => other !== node) : [];
   }
 
-  /** Return whether a running node receives from no peer, and at least one peer has lost contact with it. */
+  /** Return whether two nodes receive each other's messages, as far as is known. */
+  areConnected(a: number, b: number, t: number): boolean {
+    return this.canReceive(a, b, t) && this.canReceive(b, a, t);
+  }
+
+  /** Return whether two of a node's peers are connected. If not, a broken link could be the fault of either end. */
+  hasConnectedPeers(node: number, t: number): boolean {
+    const peers = this.peers(node, t).filter((peer) => this.state(peer, t).role !== "unknown");
+    return peers.some((a) => peers.some((b) => a < b && this.areConnected(a, b, t)));
+  }
+
+  /** Return whether a running node is known to be cut off from all of its peers. */
   isPartitioned(node: number, t: number): boolean {
+    if (this.fault(node, t) === "partition") return !isUnavailable(this.state(node, t).role);
     const peers = this.peers(node, t);
     return (
-      peers.every((peer) => !this.canReceive(node, peer, t)) && peers.some((peer) => !this.canReceive(peer, node, t))
+      peers.every((peer) => !this.canReceive(node, peer, t)) &&
+      peers.some((peer) => !this.canReceive(peer, node, t)) &&
+      this.hasConnectedPeers(node, t)
     );
   }
 
@@ -478,7 +523,8 @@ export class Recording {
 }
 
 /** Return whether a node in this role cannot take part in a quorum. */
-export const isUnavailable = (role: string) => ["down", "paused", "fenced", "diverged"].includes(role);
+export const isUnavailable = (role: string) =>
+  ["down", "paused", "starting", "joining", "fenced", "diverged"].includes(role);
 
 /** Return a message together with its transitive causes and effects. */
 export function causalChain(message: Message): Set<Message> {

@@ -1,9 +1,9 @@
 // The simulation view. The server simulates just ahead of playback (see simulation.py).
 import { batch, effect, signal } from "@preact/signals";
-import { ActionRows, SERVER_UNREACHABLE, type Action } from "./actions";
+import { ActionRows, type Action } from "./actions";
 import { ENGINES } from "./gallery";
-import { Recording } from "./recording";
-import { connect, link } from "./server";
+import { Recording, type RecordingData } from "./recording";
+import { SERVER_UNREACHABLE, connect, link } from "./server";
 import { playing, recording, seek, selected, speed, t } from "./state";
 import type { View } from "./view";
 
@@ -16,7 +16,6 @@ const LOOKAHEAD_MS_MIN = 12; // A message can be drawn only once its arrival has
 const ADVANCE_MS_MAX = 100; // The server's limit for one request.
 const WARM_UP_MS = 64; // Playback starts this far in, so that the sequence diagram is full.
 
-const faults = signal<Record<string, string>>({});
 const errorMessage = signal("");
 const pendingRequests = signal(0);
 let server: ReturnType<typeof connect>;
@@ -26,22 +25,36 @@ function request(message: unknown): void {
   server.send(message);
 }
 
+/** Return a value with the changes that `list_changes` in simulation.py has found. */
+function applyChanges(value: any, changes: any): any {
+  if ("value" in changes) return changes.value;
+  if ("kept" in changes) return value.slice(0, changes.kept).concat(changes.added);
+  const updated = Array.isArray(value) ? [...value] : { ...value };
+  for (const [key, change] of Object.entries(changes.fields)) updated[key] = applyChanges(updated[key], change);
+  return updated;
+}
+
 function open([engine]: string[]): () => void {
   errorMessage.value = "";
   pendingRequests.value = 0;
   speed.value = 20;
+  let isConnected = false; // Until then, an error is the reason why the server closes the connection.
+  let data: RecordingData;
   server = connect("simulation", (message) =>
     batch(() => {
       if (!message || message.error) {
-        errorMessage.value = message?.error ?? SERVER_UNREACHABLE;
+        errorMessage.value =
+          message?.error ?? (isConnected ? SERVER_UNREACHABLE : errorMessage.value || SERVER_UNREACHABLE);
         recording.value = selected.value = null;
-      } else if (message.ready) request({ start: engine || "multipaxos" });
-      else {
+      } else if (message.ready) {
+        isConnected = true;
+        request({ start: engine || "multipaxos" });
+      } else {
         pendingRequests.value--;
-        faults.value = message.faults;
-        if (message.is_new) resumeAt(message.recording.start + WARM_UP_MS);
-        // A selected message belongs to the current recording. The next reply repeats this one's data.
-        if (!selected.value) recording.value = new Recording(message.recording);
+        data = applyChanges(message.is_new ? {} : data, message.changes);
+        if (message.is_new) resumeAt(data.start + WARM_UP_MS);
+        // A selected message belongs to the current recording, which the next reply replaces.
+        if (!selected.value) recording.value = new Recording(data);
       }
     }),
   );
@@ -87,7 +100,7 @@ function Sidebar() {
           ))}
         </p>
       </section>
-      <ActionRows faults={faults.value} actionsFor={() => ACTIONS} perform={perform} />
+      <ActionRows actionsFor={() => ACTIONS} perform={perform} />
     </>
   );
 }

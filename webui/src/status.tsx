@@ -1,7 +1,8 @@
 // The playback notice, and the node table of a live cluster.
 import "./status.css";
 import { computed, signal } from "@preact/signals";
-import { isUnavailable, type Recording } from "./recording";
+import { getCondition } from "./health";
+import type { Recording } from "./recording";
 import { followLive, isFollowingLive, live, playing, recording, t } from "./state";
 
 const REFRESH_MS = 250;
@@ -38,11 +39,12 @@ const ROLE_NAMES: Record<string, Record<string, string>> = {
 };
 
 function NodeRow({ rec, node, now }: { rec: Recording; node: number; now: number }) {
-  const { role } = rec.state(node, now),
-    health = live.value!.health.get(node),
-    isSilent = isUnavailable(role) || role === "unknown",
-    problem = role === "paused" ? "no reply" : isSilent ? role : rec.isPartitioned(node, now) ? "partitioned" : "",
-    lag = Math.max(...rec.data.nodes.map((other) => rec.adu(other, now))) - rec.adu(node, now);
+  const { role } = rec.state(node, now);
+  const condition = getCondition(rec, node, now);
+  const health = live.value!.health.get(node);
+  const isSilent = ["down", "paused", "starting", "up", "unknown"].includes(role);
+  const problem = condition === "up" ? "" : condition === "unresponsive" ? "no reply" : condition;
+  const lag = Math.max(...rec.data.nodes.map((other) => rec.adu(other, now))) - rec.adu(node, now);
   return (
     <tr>
       <th scope="row" class={`n${node}`}>

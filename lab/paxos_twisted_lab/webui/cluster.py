@@ -1,7 +1,8 @@
 """The web UI's cluster view: live recordings and fault injection for a local cluster.
 
 The browser sends `{"poll": 2, "after": …, "id": 7}` to fetch node 2's recent activity, or `{"action": "kill", "node":
-2}` to inject or heal a fault.
+2}` to inject or heal a fault. The nodes report their message faults themselves, so the server adds only what it knows
+about their processes.
 """
 # mypy: disallow-untyped-calls=False
 # See paxos_twisted.server.web.http.
@@ -13,22 +14,30 @@ from typing import Any, Final
 import msgspec
 from twisted.internet.defer import Deferred, TimeoutError
 from twisted.internet.error import ConnectError, ConnectionLost
+from twisted.internet.threads import deferToThread
 from twisted.logger import Logger
 from twisted.web.client import Agent, HTTPConnectionPool, ResponseFailed, readBody
+from twisted.web.http import OK
 
-from paxos_twisted.admin.admin_client import NodeError, NodeStatus
-from paxos_twisted.admin.ui_actions import FAULT_RULES, HEAL, action_for_rules, rules_for_action
+from paxos_twisted.admin.admin_client import NodeError
+from paxos_twisted.admin.ui_actions import FAULT_RULES, HEAL, rules_for_action
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import ConfigError
 from paxos_twisted.config.discovery import LOCAL_DIRECTORY
 from paxos_twisted.observability.recording.page import Recording
 from paxos_twisted_lab.backend import ClusterError
-from paxos_twisted_lab.faults import KILL, MESSAGE_FAULT, PAUSE, Fault, InjectedFault
-from paxos_twisted_lab.local.cluster import EXITED, PAUSED, LocalCluster
+from paxos_twisted_lab.faults import KILL, PAUSE, Fault
+from paxos_twisted_lab.local.cluster import EXITED, PAUSED, RUNNING, LocalCluster
 from paxos_twisted_lab.local_backend import LocalBackend
 from paxos_twisted_lab.webui.server import Send, ViewSession
 
-ACTIONS: Final = (KILL, PAUSE, *FAULT_RULES, HEAL)
+RESTART: Final = "restart"
+RESUME: Final = "resume"
+
+ACTIONS: Final = {KILL: RUNNING, PAUSE: RUNNING, RESTART: EXITED, RESUME: PAUSED} | dict.fromkeys(
+    (*FAULT_RULES, HEAL), RUNNING
+)
+"""The process state in which each action applies."""
 
 BUSY: Final = "busy"
 """The fault state of a node on which an action is in progress."""
@@ -36,14 +45,16 @@ BUSY: Final = "busy"
 POLL_TIMEOUT_S: Final = 5.0
 """The timeout for polling a node, which may be paused."""
 
+START_TIMEOUT_S: Final = 10.0
+"""The time in which the process that owns the cluster must act on a request to start a node."""
+
 
 class ClusterView:
     """Session factory for the live view of the cluster in a directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        # Message faults and BUSY, which the process state does not reveal.
-        self._faults: dict[NodeId, str] = {}
+        self._busy: set[NodeId] = set()
 
     def __call__(self, send: Send) -> ViewSession:
         """Create a session for a new connection.
@@ -51,7 +62,7 @@ class ClusterView:
         Raises:
             ValueError: The cluster cannot be opened.
         """
-        return _ClusterSession(LocalBackend(open_cluster(self._directory)), self._faults, send)
+        return _ClusterSession(LocalBackend(open_cluster(self._directory)), self._busy, send)
 
 
 def is_cluster_running(directory: Path) -> bool:
@@ -89,10 +100,11 @@ class _ClusterSession:
 
     _log = Logger()
 
-    def __init__(self, backend: LocalBackend, faults: dict[NodeId, str], send: Send) -> None:
+    def __init__(self, backend: LocalBackend, busy: set[NodeId], send: Send) -> None:
         self._backend = backend
         self._members = backend.config.members
-        self._faults = faults
+        self._busy = busy
+        self._config_version = _read_version(backend.cluster.config_path)
         self._reported_faults: dict[NodeId, str] | None = None
         self._send = send
         self._pool = HTTPConnectionPool(backend.clock)
@@ -101,9 +113,11 @@ class _ClusterSession:
         recording = Recording(shared.cluster, shared.engine, shared.application, self._members, 0)
         nodes = {node: str(node) for node in self._members}
         send({"recording": recording.pack() | {"live": nodes, "grafana": backend.config.grafana_url}})
-        self._spawn(self._load_fault_rules())
 
     def on_message(self, message: Any) -> None:
+        if _read_version(self._backend.cluster.config_path) != self._config_version:
+            self._send({"is_replaced": True})  # The nodes may have other addresses now.
+            return
         match message:
             case {"poll": int(node), "after": int(after), "id": int(request_id)} if node in self._members:
                 self._report_faults()
@@ -122,61 +136,61 @@ class _ClusterSession:
         deferred.addErrback(lambda failure: self._log.failure("cluster request from the web UI failed", failure))
 
     async def _poll(self, node: NodeId, after: int, request_id: int) -> None:
-        """Forward a node's recording update to the browser, or None if the node is unreachable."""
-        update = None
+        """Forward a node's recording update to the browser, or the reason why there is none."""
+        update: msgspec.Raw | str = "unknown"
         url = f"http://{self._backend.config.node(node).http}/segments?after={after}"
         try:
             response = await self._agent.request(b"GET", url.encode()).addTimeout(POLL_TIMEOUT_S, self._backend.clock)
-            update = msgspec.Raw(await readBody(response).addTimeout(POLL_TIMEOUT_S, self._backend.clock))
+            body = await readBody(response).addTimeout(POLL_TIMEOUT_S, self._backend.clock)
+            if response.code == OK:
+                update = msgspec.Raw(body)
         except TimeoutError:
             return  # The browser has its own timeout.
         except ConnectError, ConnectionLost, ResponseFailed:
-            pass
+            update = "down" if self._backend.cluster.state(node) == EXITED else "unknown"
         self._send({"id": request_id, "update": update})
 
     async def _perform(self, action: str, node: NodeId) -> None:
-        fault = self._get_fault(node)
-        if fault == BUSY or bool(fault) != (action == HEAL):
+        if node in self._busy or self._backend.cluster.state(node) != ACTIONS[action]:
             return  # Another request changed the node's state first.
-        self._faults[node] = BUSY
+        self._busy.add(node)
         self._report_faults()
         try:
-            if action == HEAL:
-                await self._backend.heal(InjectedFault(_make_fault(fault, node), 0, 0))
-            else:
-                await self._backend.inject(_make_fault(action, node))
-            fault = action
-        except (ClusterError, NodeError) as error:
+            await self._apply(action, node)
+        except (ClusterError, NodeError, OSError) as error:
             self._send({"error": str(error)})
         finally:
-            self._faults[node] = fault if fault in FAULT_RULES else ""
+            self._busy.discard(node)
         self._report_faults()
 
-    def _get_fault(self, node: NodeId) -> str:
-        """Return the action that caused the node's current fault, `BUSY`, or "" if the node is healthy."""
-        recorded = self._faults.get(node, "")
-        if recorded == BUSY:
-            return BUSY
-        state = self._backend.cluster.state(node)
-        if state == EXITED:
-            self._faults[node] = ""  # Fault rules do not survive a restart.
-        return {EXITED: KILL, PAUSED: PAUSE}.get(state, recorded)
+    async def _apply(self, action: str, node: NodeId) -> None:
+        """Perform an action, without waiting for the node to become ready, which it cannot without a quorum."""
+        cluster = self._backend.cluster
+        if action == RESTART:
+            cluster.request_start(node)
+            await deferToThread(
+                cluster.wait_until, lambda: cluster.state(node) != EXITED, START_TIMEOUT_S, f"node {node} did not start"
+            )
+        elif action == RESUME:
+            cluster.resume(node)
+        elif action in (KILL, PAUSE):
+            await self._backend.inject(Fault(action, (node,)))
+        else:
+            await deferToThread(cluster.apis[node].post, "fault", {"seed": 0, "rules": rules_for_action(action, node)})
 
     def _report_faults(self) -> None:
-        """Send the nodes' faults to the browser if they have changed."""
-        faults = {node: fault for node in self._members if (fault := self._get_fault(node))}
+        """Tell the browser which processes are killed, paused or busy, if that has changed."""
+        states = {node: self._backend.cluster.state(node) for node in self._members}
+        faults = {node: KILL if state == EXITED else PAUSE for node, state in states.items() if state != RUNNING}
+        faults |= dict.fromkeys(self._busy, BUSY)
         if faults != self._reported_faults:
             self._reported_faults = faults
             self._send({"faults": faults})
 
-    async def _load_fault_rules(self) -> None:
-        """Load the message faults that were injected before this session started."""
-        for node, status in (await self._backend.fetch_statuses()).items():
-            if isinstance(status, NodeStatus) and self._faults.get(node) != BUSY:
-                self._faults[node] = action_for_rules(status.faults or ())
 
-
-def _make_fault(action: str, node: NodeId) -> Fault:
-    if action in FAULT_RULES:
-        return Fault(MESSAGE_FAULT, (node,), {"rules": rules_for_action(action, node)})
-    return Fault(action, (node,))
+def _read_version(path: Path) -> int | None:
+    """Return a number that changes when a file does, or None if the file is missing."""
+    try:
+        return path.stat().st_mtime_ns
+    except OSError:
+        return None

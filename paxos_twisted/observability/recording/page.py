@@ -18,6 +18,9 @@ from paxos_twisted.observability.recording.protocol_state import ProtocolState
 
 COLUMNS: Final = ("sent", "latency", "src", "dst", "kind", "slot", "count", "rnd", "a", "cause", "lost")
 
+UNLISTED_EVENTS: Final = ("link_up", "link_lost", "joined")
+"""The node events that are left out of the event list, because the diagrams already show them."""
+
 LIVE_UI_CSP: Final = (
     "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; font-src data:; connect-src 'self'"
 )
@@ -87,6 +90,21 @@ class RecordedTimer(msgspec.Struct, array_like=True):
     timeout_ms: int = 0
 
 
+class EventStatus(Label):
+    """What the event of a real node says about the node that it concerns."""
+
+    DOWN = "down"
+    """It refused a connection."""
+    CONNECTED = "connected"
+    SUSPECTED = "suspected"
+    """It stopped answering heartbeats. The fault may be at either end of the link."""
+    REACHABLE = "reachable"
+    """It answers heartbeats again."""
+    STARTED = "started"
+    RESUMED = "resumed"
+    """It had been paused or stalled for `duration_ms`."""
+
+
 class RecordedEvent(msgspec.Struct, omit_defaults=True):
     """An entry in the event list. The player highlights the kinds "fault" and "recovery"."""
 
@@ -94,8 +112,12 @@ class RecordedEvent(msgspec.Struct, omit_defaults=True):
     node: int
     kind: str
     text: str
+    """The sentence to list, or "" if the event only changes a status."""
     status: str = ""
-    """For a live fault or recovery, the node's new status: "down", "unresponsive", "reachable" or "started"."""
+    """An `EventStatus`, or "". Only real nodes set it."""
+    id: int = 0
+    """The monotonic time of a real node's event. Unlike `t`, it is the same in every response."""
+    duration_ms: int = 0
 
 
 class RecordedCall(msgspec.Struct):
@@ -128,6 +150,10 @@ class Recording(msgspec.Struct):
     calls: list[RecordedCall] = []
     links: list[tuple[int, int, int, bool]] = []
     """Link changes, as (time, node, peer, whether the node receives from the peer)."""
+    members: list[tuple[int, int, tuple[int, ...]]] = []
+    """Changes of the members that a node knows, as (time, node, members). Until the first, these are all nodes."""
+    faults: list[tuple[int, int, str]] = []
+    """The faults that a user injected, as (time, node, action), where "" heals."""
     instances: list[InstanceChange] = []
     """Changes to EPaxos instances."""
     protocol: list[tuple[int, int, ProtocolState]] = []
@@ -198,6 +224,8 @@ class Recording(msgspec.Struct):
             "values": self.values,
             "events": self.events,
             "links": self.links,
+            "members": self.members,
+            "faults": self.faults,
             "calls": [
                 {
                     "client": call.client, "seq": call.seq, "description": call.description, "t": call.started_ms,
@@ -207,16 +235,9 @@ class Recording(msgspec.Struct):
             ],
         }  # fmt: skip
 
-    def render_captured_html(self, updates: Mapping[NodeId, Any], down_nodes: Iterable[NodeId] = ()) -> str:
-        """Render a player for flight recorder data collected from real nodes.
-
-        Args:
-            updates: For each node, its clock offset in microseconds and its `RecordingUpdate`.
-            down_nodes: Nodes that went down after their data was collected.
-        """
-        return render_player(
-            {**self.pack(), "live": dict.fromkeys(self.nodes, ""), "updates": updates, "down": list(down_nodes)}
-        )
+    def render_captured_html(self, updates: Mapping[NodeId, Any]) -> str:
+        """Render a player for real nodes, given each one's clock offset in microseconds and its `RecordingUpdate`."""
+        return render_player({**self.pack(), "live": dict.fromkeys(self.nodes, ""), "updates": updates})
 
 
 def get_role(engine: Engine, node: NodeId) -> Role | ProcessState:

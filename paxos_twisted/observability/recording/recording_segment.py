@@ -44,6 +44,11 @@ class RecordingSegment(msgspec.Struct, frozen=True):
     """Changes to EPaxos instances, which are recorded only while a viewer is polling."""
     protocol: list[tuple[int, ProtocolState]] = []
     """Rows of (time, state), recorded only while a viewer is polling."""
+    views: list[tuple[int, tuple[int, ...], list[int], str]] = []
+    """Rows of (time, members, suspected peers, message fault): the state at `start`, then each change.
+
+    The fault is "", an action of `paxos_twisted.admin.ui_actions`, or the text of other rules.
+    """
 
 
 class NodeHealth(msgspec.Struct, frozen=True):
@@ -53,6 +58,8 @@ class NodeHealth(msgspec.Struct, frozen=True):
     is_disk_full: bool
     disk_bytes: int
     disk_free_bytes: int
+    incarnation: str = ""
+    """The cluster incarnation. It tells the page that a new cluster has taken over the address."""
 
 
 class RecordingUpdate(msgspec.Struct, frozen=True):
@@ -63,9 +70,7 @@ class RecordingUpdate(msgspec.Struct, frozen=True):
     complete_until: int
     """The Unix time, in microseconds, up to which all activity has been reported."""
     segments: list[RecordingSegment]
-    fault: str = ""
-    """The message fault injected on this node, or "". See `paxos_twisted.admin.ui_actions`."""
     event_history: list[RecordedEvent] = []
-    """All events that the node retains, with Unix timestamps in microseconds."""
+    """All events that the node retains, with Unix times in microseconds, unless the viewer already has them."""
     health: NodeHealth | None = None
     """The node's current health, or None during log recovery."""

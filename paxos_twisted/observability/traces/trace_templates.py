@@ -184,6 +184,9 @@ EVENT_TEMPLATES: Final = {
     "peer_fenced": "rejects a peer: {cause}",
     "fenced": "is fenced and stops voting",
     "diverged": "detects a STATE MISMATCH with node {peer}",
+    "faults_set": "has message faults: {cause}",
+    "faults_cleared": "has no message faults",
+    "resumed": "resumes after a pause or stall of {cause}",
 }
 """Templates by event name, as used in /events. `describe_event` handles "leader" separately."""
 
@@ -195,8 +198,10 @@ CAUSE_DESCRIPTIONS: Final = {
 }
 """Descriptions of the cause codes that are not self-explanatory."""
 
-REDUNDANT_EVENTS: Final = frozenset({"campaign", "phase1", "filled", "first_commit"})
-"""Events that are omitted from traces because the surrounding messages imply them."""
+REDUNDANT_EVENTS: Final = frozenset(
+    {"campaign", "phase1", "filled", "first_commit", "faults_set", "faults_cleared", "resumed"}
+)
+"""Events that are omitted from traces because the surrounding messages, or their absence, imply them."""
 
 
 class EventLike(Protocol):

@@ -128,6 +128,11 @@ class PendingRequests:
         """Return whether a session is connected to this node."""
         return client ^ self.hash_mask in self.sessions
 
+    def is_waiting(self, client: int) -> bool:
+        """Return whether a session is connected to this node and awaits a reply from it."""
+        session = self.sessions.get(client ^ self.hash_mask)
+        return session is not None and bool(session.pending)
+
     def count_sessions(self, channel: ReplyChannel) -> int:
         """Return the number of sessions that have used `channel`."""
         return len(self._client_ids.get(channel, ()))

@@ -25,7 +25,7 @@ from paxos_twisted.server.net.connections import ConnectionRegistry
 from paxos_twisted.server.net.framing import FrameConnection, set_dead_peer_timeout
 from paxos_twisted.server.net.handshake import LocalNode, advise_non_member
 from paxos_twisted.server.peers.delay_queue import DelayQueue
-from paxos_twisted.server.peers.faults import FaultLayer
+from paxos_twisted.server.peers.faults import FaultLayer, format_rule
 from paxos_twisted.server.peers.inbound import PeerInbox, PeerStream
 from paxos_twisted.server.peers.link import PeerLink
 from paxos_twisted.transport.transport import SocketFactory
@@ -153,6 +153,10 @@ class PeerManager:
             self._past_injected_drops += self.faults.dropped
         self.faults = self.inbox.faults = faults
         self._delay_queue.release_all()
+
+    def format_faults(self) -> str:
+        """Return the active fault rules in text form, or "" if there are none."""
+        return "" if self.faults is None else "; ".join(map(format_rule, self.faults.rules))
 
     def drop_counts(self) -> dict[str, int]:
         """Return the number of dropped messages by reason."""

@@ -17,12 +17,11 @@ from twisted.logger import Logger
 
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.limits import LIMITS
-from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, ClientId, NodeId
+from paxos_twisted.common.types import NO_SLOT, ClientId, NodeId
 from paxos_twisted.consensus.epaxos.replica import EPaxos
-from paxos_twisted.consensus.events import SuspicionCause
 from paxos_twisted.consensus.multipaxos.messages import Learn
 from paxos_twisted.consensus.primary_backup.messages import ViewLogMessage
-from paxos_twisted.observability.event_log import EventLog, NodeEvent
+from paxos_twisted.observability.event_log import EventLog
 from paxos_twisted.observability.recording.instance_recorder import InstanceChange, InstanceRecorder
 from paxos_twisted.observability.recording.message_metadata import (
     COMPACT_FAMILIES,
@@ -30,15 +29,16 @@ from paxos_twisted.observability.recording.message_metadata import (
     get_message_kind,
     get_recorded_fields,
 )
-from paxos_twisted.observability.recording.page import RecordedEvent, get_role
+from paxos_twisted.observability.recording.page import RecordedEvent
 from paxos_twisted.observability.recording.recording_segment import RecordingSegment
-from paxos_twisted.observability.traces.trace_templates import UNRECORDED_MESSAGES, describe_event, describe_message
+from paxos_twisted.observability.traces.trace_templates import UNRECORDED_MESSAGES, describe_message
 from paxos_twisted.protocol.client import ReadRequest
 from paxos_twisted.server.epoch.assemble import NodeComponents
-from paxos_twisted.server.peers.faults import format_rule
 from paxos_twisted.server.peers.manager import PeerManager
+from paxos_twisted.server.recording.recorded_events import convert_events
 from paxos_twisted.server.recording.recording_sampler import ROWS_MAX, CallRow, Gap, sample_calls, sample_messages
 from paxos_twisted.server.recording.state_recorder import StateRecorder
+from paxos_twisted.server.recording.view_history import Checkpoint, ViewHistory
 from paxos_twisted.statemachine.users import RANDOM_MASK
 
 MESSAGES_MAX: Final = 20_000
@@ -64,38 +64,22 @@ INSTANCE_IDLE_NS: Final = 5 * SECOND_NS
 SAMPLED_CLIENTS: Final = 8
 """Approximate number of clients to record. Those with the lowest IDs are chosen, so all nodes agree."""
 
-PEER_EVENT_TEMPLATES: Final = {
-    "link_refused": ("fault", "Node {node} is down.", "down"),
-    "suspected": ("lost", "", ""),
-    "silent": ("fault", "Node {node} is unresponsive.", "unresponsive"),
-    "restored": ("recovery", "Node {node} is reachable again.", "reachable"),
-    "started": ("recovery", "Node {node} started.", "started"),
-}
-"""UI event kind, message template and node status by event name. The text does not depend on the reporting node.
-
-A lost connection has no text. The UI uses it as the time of the crash if it cannot reach that node either.
-"""
-
-REDUNDANT_EVENTS: Final = frozenset({"link_up", "link_lost", "joined", "leader"})
-"""Events that are omitted because the diagrams or other events already convey them."""
-
-RoleCheckpoint = tuple[int, tuple[str, int, int]]
-"""A monotonic time in nanoseconds, and the node's (role, leader, round) at that time."""
-
 log = Logger()
 
 
 class FlightRecorder:
     """Recorder of one node's peer messages and client calls. Implements `RequestObserver`."""
 
-    def __init__(self, components: NodeComponents, event_log: EventLog) -> None:
+    def __init__(self, components: NodeComponents, event_log: EventLog, has_left: Callable[[], bool]) -> None:
         driver, links = components.driver, components.links
         self._driver = driver
         self._node = driver.node
         self._port = components.clients
         self._event_log = event_log
         self._engine = driver.engine
-        self._segment_start = self._sample_start = time.monotonic_ns(), self._current_role()
+        self._views = ViewHistory(driver, links, has_left)
+        self._segment_start = self._sample_start = self._views.read()
+        self._is_first_segment = True
         self._rare_message_times: deque[int] = deque(maxlen=ROWS_MAX)
         self._messages: deque[tuple[int, NodeId | tuple[NodeId, ...], Any, int | None]]
         self._messages = deque(maxlen=MESSAGES_MAX)
@@ -103,7 +87,6 @@ class FlightRecorder:
         self._instance_changes: deque[InstanceChange] = deque(maxlen=INSTANCE_CHANGES_MAX)
         self._pending_calls: dict[int, list[int]] = {}  # Client ID -> sequence numbers that await a reply.
         self._next_call_sample_ns = 0
-        self._links = links
         self._states = StateRecorder(self._engine, links)
         self._install_hooks(links)
         components.clients.pending.observe(self)
@@ -203,7 +186,8 @@ class FlightRecorder:
 
         A long segment is truncated to the newest `ROWS_MAX` messages plus as many older ones, excluding heartbeats.
         """
-        start, self._segment_start = self._segment_start, (time.monotonic_ns(), self._current_role())
+        start = self._segment_start
+        self._segment_start = self._views.read()
         rows = _entries_since(start[0], self._messages)
         if len(rows) > ROWS_MAX:  # After a long pause in polling, most older rows are heartbeats.
             older_rows = [row for row in rows[:-ROWS_MAX] if MESSAGE_FAMILIES.get(type(row[2])) != "heartbeat"]
@@ -214,6 +198,9 @@ class FlightRecorder:
         protocol = [
             ((time_ns - start[0]) // 1000, state) for time_ns, state in self._states.poll(self._segment_start[0])
         ]
+        if self._is_first_segment:  # A viewer of the previous epoch has missed the events of the transition.
+            self._is_first_segment = False
+            segment = replace(segment, events=convert_events(self._event_log.since(0), self._node, start[0]))
         return replace(segment, protocol=protocol, instances=self._take_instance_changes(start[0]))
 
     def _take_instance_changes(self, start_ns: int) -> list[InstanceChange]:
@@ -235,10 +222,11 @@ class FlightRecorder:
             peek: If true, the next sample covers this interval again.
         """
         start = self._sample_start
-        end = (time.monotonic_ns(), self._current_role())
+        end = self._views.read()
         self._states.stop_if_idle(end[0])
         if not peek:
             self._sample_start = end
+            self._views.keep(end)
         if isinstance(self._engine, EPaxos) and end[0] > self._segment_start[0] + INSTANCE_IDLE_NS:
             self._engine.set_observer(None)
             self._instance_changes.clear()
@@ -248,7 +236,7 @@ class FlightRecorder:
         return self._build_segment(start, end, rows, sample_calls(_entries_since(start[0], self._calls), gaps), gaps)
 
     def _build_segment(
-        self, start: RoleCheckpoint, end: RoleCheckpoint, rows: list[Any], calls: list[CallRow], gaps: list[Gap]
+        self, start: Checkpoint, end: Checkpoint, rows: list[Any], calls: list[CallRow], gaps: list[Gap]
     ) -> RecordingSegment:
         start_ns = start[0]
         end_ns = end[0]
@@ -269,20 +257,22 @@ class FlightRecorder:
                 decided.append((offset_us, adu))
         decided.append(((end_ns - start_ns) // 1000, self._engine.adu))
         node_events = self._event_log.since(start_ns)
+        views = [((time_ns - start_ns) // 1000, view) for time_ns, view in self._views.replay(start, end, node_events)]
         return RecordingSegment(
             node=self._node,
             start=(start_ns + wall_offset_ns) // 1000,
             end=(end_ns + wall_offset_ns) // 1000,
             kinds=[get_message_kind(message_type) for message_type in kinds],
             messages=messages,
-            roles=self._role_timeline(node_events, start, end),
+            roles=[(time_us, view.role, view.leader, view.rnd) for time_us, view in views],
+            views=[(time_us, view.members, sorted(view.suspected), view.fault) for time_us, view in views],
             decided=decided,
-            events=self._convert_events(node_events, start_ns),
+            events=convert_events(node_events, self._node, start_ns),
             calls=[
                 ((time_ns - start_ns) // 1000, _short_client_id(client), seq, slot)
                 for time_ns, client, seq, slot in calls
             ],
-            waiting=[_short_client_id(client) for client in self._pending_calls if port.pending.is_connected(client)],
+            waiting=[_short_client_id(client) for client in self._pending_calls if port.pending.is_waiting(client)],
             replies=sum(
                 count
                 for (_, outcome), count in port.pending.metrics.client_requests.items()
@@ -292,55 +282,9 @@ class FlightRecorder:
             gaps=[((from_ns - start_ns) // 1000, (to_ns - start_ns) // 1000) for from_ns, to_ns in gaps],
         )
 
-    def fault_rules(self) -> list[str]:
-        """Return the active message fault rules in text form."""
-        return [] if self._links.faults is None else [format_rule(rule) for rule in self._links.faults.rules]
-
     def all_events(self) -> list[RecordedEvent]:
         """Return all retained events, with timestamps in microseconds since the Unix epoch."""
-        return self._convert_events(self._event_log.since(0), -to_wall_time_ns(0))
-
-    def _convert_events(self, node_events: list[NodeEvent], origin_ns: int) -> list[RecordedEvent]:
-        events = (self._convert_event(entry, origin_ns) for entry in node_events)
-        return [event for event in events if event is not None]
-
-    def _role_timeline(
-        self, node_events: list[NodeEvent], start: RoleCheckpoint, end: RoleCheckpoint
-    ) -> list[tuple[int, str, int, int]]:
-        start_ns = start[0]
-        roles = [(0, *start[1])]
-        for entry in node_events:
-            offset_us = (entry.time_ns - start_ns) // 1000
-            if entry.event in ("campaign", "phase1"):
-                roles.append((offset_us, "candidate", NO_NODE, NO_ROUND))
-            elif entry.event == "leader":
-                is_leader = entry.peer == self._node
-                roles.append(
-                    (offset_us, "leader" if is_leader else "follower", entry.peer or NO_NODE, entry.rnd or NO_ROUND)
-                )
-        return [*roles, ((end[0] - start_ns) // 1000, *end[1])]
-
-    def _current_role(self) -> tuple[str, int, int]:
-        engine = self._engine
-        return get_role(engine, self._node), engine.leader, engine.round
-
-    def _convert_event(self, node_event: NodeEvent, origin_ns: int) -> RecordedEvent | None:
-        name = (
-            "silent"
-            if (node_event.event, node_event.cause) == ("suspected", SuspicionCause.TIMEOUT)
-            else node_event.event
-        )
-        if name in REDUNDANT_EVENTS and not (name == "leader" and node_event.peer == self._node):
-            return None
-        node = int(self._node)
-        kind = name
-        text = f"Node {self._node} {describe_event(node_event, self._node)}."
-        status = ""
-        if name in PEER_EVENT_TEMPLATES:
-            node = node_event.peer or node
-            kind, text, status = PEER_EVENT_TEMPLATES[name]
-            text = text.format(node=node)
-        return RecordedEvent((node_event.time_ns - origin_ns) // 1000, node, kind, text, status)
+        return convert_events(self._event_log.since(0), self._node, -to_wall_time_ns(0))
 
 
 def _entries_since(start_ns: int, entries: deque[Any]) -> list[Any]:

@@ -3,7 +3,7 @@
 # twisted.application and Failure are unannotated.
 
 import time
-from typing import Any
+from typing import Any, Final
 
 from twisted.application.service import Service
 from twisted.internet.interfaces import IReactorTime
@@ -31,6 +31,9 @@ from paxos_twisted.server.services.storage_service import StorageService
 from paxos_twisted.server.web.live_ui import LiveUi
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.storage.sqlite_store import SqliteStore
+
+STALL_MIN_S: Final = 1.0
+"""The shortest gap between ticks that is recorded as an event."""
 
 
 class MonitorService(Service):
@@ -60,6 +63,7 @@ class MonitorService(Service):
         self._storage = storage
         self._identity = identity
         self._components: NodeComponents | None = None
+        self._last_tick_s: float | None = None
 
     def startService(self) -> None:
         """Record that the node has started."""
@@ -69,13 +73,24 @@ class MonitorService(Service):
     def on_epoch_started(self, components: NodeComponents) -> None:
         self._components = components
         self.live_ui.config = components.config
-        self.live_ui.recorder = FlightRecorder(components, self.events.event_log)
+        self.live_ui.recorder = FlightRecorder(
+            components, self.events.event_log, has_left=lambda: bool(self._lifecycle.files_lost)
+        )
+        self._last_tick_s = None  # There are no ticks between two epochs.
 
     def on_tick(self, components: NodeComponents) -> None:
-        self._health.on_tick(time.monotonic(), components)
+        now_s = time.monotonic()
+        self._record_stall(now_s)
+        self._health.on_tick(now_s, components)
         self.memory.update(components.driver.state.settings.state_quota_bytes)
         self.events.on_tick()
         self.live_ui.on_tick()
+
+    def _record_stall(self, now_s: float) -> None:
+        """Record a long gap between ticks. If all nodes were paused, nothing else would show it afterwards."""
+        if self._last_tick_s is not None and (gap_s := now_s - self._last_tick_s) >= STALL_MIN_S:
+            self.events.event_log.record("resumed", cause=f"{gap_s:.1f} s", duration_ms=round(gap_s * 1000))
+        self._last_tick_s = now_s
 
     def _get_node_health(self) -> NodeHealth | None:
         if self._components is None:
@@ -83,7 +98,13 @@ class MonitorService(Service):
         status = self._components.driver.status
         store = self._storage.store.metrics
         is_full = status.disk_state is DiskState.FULL or not status.has_free_space
-        return NodeHealth(__version__, is_full, store.size_bytes + store.wal_bytes, store.free_bytes)
+        return NodeHealth(
+            __version__,
+            is_full,
+            store.size_bytes + store.wal_bytes,
+            store.free_bytes,
+            self._components.driver.state.incarnation,
+        )
 
     def refresh_metrics(self) -> None:
         """Update the metrics that are polled instead of maintained incrementally."""

@@ -14,7 +14,6 @@ import msgspec
 from twisted.internet.interfaces import IReactorTime
 from twisted.web.server import Request
 
-from paxos_twisted.admin.ui_actions import action_for_rules
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.config.config import Config
@@ -81,7 +80,9 @@ class LiveUi:
     def render_segments(self, request: Request) -> HttpResponse:
         """Return the segments that ended after `?after=`, in microseconds since the Unix epoch.
 
-        Without `after`, the response includes all retained events. With `?minute=1`, it contains the samples instead.
+        Unless `after` is the end of a cached segment, the viewer may have missed events, so the response includes all
+        that are retained. With `?minute=1`, it contains the samples instead of the segments.
+
         Cross-origin access is limited to the cluster's nodes.
         """
         if self.recorder is not None and b"minute" in (request.args or {}):
@@ -103,7 +104,7 @@ class LiveUi:
             request,
             end_us,
             [segment for segment_end_us, segment in self._segments if segment_end_us > after_us],
-            include_events=not after_us,
+            include_events=all(segment_end_us != after_us for segment_end_us, _ in self._segments),
         )
 
     def _make_response(
@@ -113,11 +114,9 @@ class LiveUi:
         now_us = to_wall_time_ns(time.monotonic_ns()) // 1000
         segments = b",".join(encoded_segments)
         events = msgspec.json.encode(self.recorder.all_events() if include_events and self.recorder is not None else [])
-        fault = msgspec.json.encode("" if self.recorder is None else action_for_rules(self.recorder.fault_rules()))
-        body = b'{"now":%d,"complete_until":%d,"fault":%s,"health":%s,"event_history":%s,"segments":[%s]}' % (
+        body = b'{"now":%d,"complete_until":%d,"health":%s,"event_history":%s,"segments":[%s]}' % (
             now_us,
             end_us,
-            fault,
             msgspec.json.encode(self._get_health()),
             events,
             segments,

@@ -25,6 +25,7 @@ from paxos_twisted.consensus.records import AppendRecord, Record, VoteRecord
 from paxos_twisted.observability.recording.instance_recorder import InstanceRecorder
 from paxos_twisted.observability.recording.message_metadata import HEARTBEAT_TEXT, MESSAGE_CAUSES, MESSAGE_FAMILIES
 from paxos_twisted.observability.recording.page import (
+    UNLISTED_EVENTS,
     ProcessState,
     RecordedCall,
     RecordedEvent,
@@ -50,7 +51,7 @@ from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions
 from paxos_twisted_lab.simulator.tracing.trace_filter import RECOVERIES
 from paxos_twisted_lab.simulator.world.membership import MembershipTracker
 
-HIDDEN_KINDS: Final = (DECIDED, READ, "link_up", "link_lost", "joined")
+HIDDEN_KINDS: Final = (DECIDED, READ, *UNLISTED_EVENTS)
 """Trace line kinds that are left out of the event list, because the diagrams already show them."""
 
 _INACTIVE_ROLES: Final = (ProcessState.DOWN, ProcessState.PAUSED, Role.FENCED)
@@ -104,6 +105,7 @@ class Recorder:
         # Maps (node, type, slot) to the index of the latest message received.
         self._last_received: dict[tuple[int, type, int], int] = {}
         self._states: dict[int, RecordedState] = {}
+        self._peers: dict[int, frozenset[NodeId]] = {}
         self._samplers: dict[int, ProtocolSampler] = defaultdict(lambda: ProtocolSampler(self._index_value))
         self._value_indexes: dict[tuple[bytes, int], int] = {}
         self._timer_keys: dict[int, tuple[int, int, int] | None] = {}
@@ -223,6 +225,7 @@ class Recorder:
     def _sample_nodes(self) -> None:
         for node, host in self._hosts.items():
             self._sample_state(node, host)
+            self._sample_members(node, host)
             self._sample_timer(node, host)
             self.sample_protocol(node)
 
@@ -239,6 +242,12 @@ class Recorder:
         if previous is None or msgspec.structs.replace(previous, time_ms=self._now) != current:
             self._states[node] = current
             self._recording.states.append(current)
+
+    def _sample_members(self, node: NodeId, host: RecordedHost) -> None:
+        """Record the members that a node knows if they have changed. Its quorum is a majority of them."""
+        if host.engine is not None and (peers := host.engine.links.peers) != self._peers.get(node):
+            self._peers[node] = peers
+            self._recording.members.append((self._now, node, tuple(sorted({node, *peers}))))
 
     def _sample_timer(self, node: NodeId, host: RecordedHost) -> None:
         """Record the timer of a node's failure detector that will expire next, if it has been restarted or stopped."""
