@@ -2,120 +2,65 @@
 import "./bank.css";
 import { signal } from "@preact/signals";
 import { openCluster, ClusterActions, LoadingNotice } from "./actions";
+import { clients, connectionError, isPending, report, showBank, submit, updateClient } from "./bank_clients";
+import type { Call, Form, Outcome } from "./bank_clients";
 import type { View } from "./view";
-import { connect } from "./server";
 
-type Outcome = "waiting" | "ok" | "rejected" | "unknown";
-interface Reply {
-  id: number;
-  outcome: Outcome;
-  text: string;
-  balances: Record<string, number>;
-}
-interface Call {
-  description: string;
-  startedAt: number;
-  latency: number;
-  outcome: Outcome;
-  text: string;
-}
-interface Client {
-  verb: string;
-  amount: string;
-  account: string;
-  to: string;
-  repeats: boolean;
-  isBusy: boolean;
-  calls: Call[]; /* newest first */
-}
-
-const VERBS = ["deposit", "withdraw", "transfer"],
-  ACCOUNTS = ["1", "2", "3"],
-  HISTORY_LENGTH = 3;
-const REPEAT_INTERVAL_MS = 300;
-const OUTCOME_SYMBOLS: Record<Outcome, string> = { waiting: "…", ok: "✓", rejected: "✗", unknown: "?" };
-
-const idle = { repeats: false, isBusy: false, calls: [] };
-const clients = signal<Client[]>([
-  { verb: "deposit", amount: "100", account: "1", to: "2", ...idle },
-  { verb: "transfer", amount: "10", account: "1", to: "2", ...idle },
-  { verb: "transfer", amount: "5", account: "2", to: "3", ...idle },
-]);
-const balances = signal<Record<string, number>>({});
-const now = signal(0); // Drives the timers of pending requests.
-const errorMessage = signal("");
-
-let server: ReturnType<typeof connect>,
-  lastRequestId = 0,
-  isRefreshing = false,
-  isStale = false;
-const pendingRequests = new Map<number, (reply: Reply) => void>();
-
-const updateClient = (client: number, changes: Partial<Client>) => {
-  clients.value = clients.value.map((current, i) => (i === client ? { ...current, ...changes } : current));
+const VERBS = ["deposit", "withdraw", "transfer"];
+const ACCOUNTS = ["1", "2", "3"];
+const AMOUNT_LENGTH_MAX = 24;
+const OUTCOME_SYMBOLS: Record<Outcome, string> = {
+  unsent: "…",
+  waiting: "…",
+  retrying: "…",
+  ok: "✓",
+  rejected: "✗",
+  unknown: "?",
 };
+
+const now = signal(0); // Drives the timers of pending requests.
+
 const formatDuration = (ms: number) => (ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`);
-const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
-
-function request(client: number, command: string): Promise<Reply> {
-  server.send({ client, id: ++lastRequestId, command });
-  return new Promise((resolve) => pendingRequests.set(lastRequestId, resolve));
-}
-
-/** Read all balances, repeating if another request completed in the meantime. */
-async function refreshBalances(client: number): Promise<void> {
-  isStale = true;
-  if (isRefreshing) return;
-  isRefreshing = true;
-  while (isStale) {
-    isStale = false;
-    const replies = await Promise.all(ACCOUNTS.map((account) => request(client, `balance ${account}`)));
-    if (!isStale) balances.value = Object.assign({}, ...replies.map((reply) => reply.balances));
-  }
-  isRefreshing = false;
-}
-
-async function submit(client: number): Promise<void> {
-  do {
-    const { verb, account, to, amount, calls } = clients.value[client]!,
-      isTransfer = verb === "transfer";
-    const description = `${verb} ${amount} ${verb === "deposit" ? "into" : "from"} ${account}${isTransfer ? ` to ${to}` : ""}`;
-    const call: Call = { description, startedAt: performance.now(), latency: 0, outcome: "waiting", text: "" };
-    updateClient(client, { isBusy: true, calls: [call, ...calls].slice(0, HISTORY_LENGTH) });
-    const { outcome, text } = await request(client, `${verb} ${account} ${isTransfer ? to : ""} ${amount}`);
-    updateClient(client, {
-      calls: [{ ...call, outcome, text, latency: performance.now() - call.startedAt }, ...calls].slice(
-        0,
-        HISTORY_LENGTH,
-      ),
-    });
-    void refreshBalances(client);
-    if (clients.value[client]!.repeats) await sleep(REPEAT_INTERVAL_MS);
-  } while (clients.value[client]!.repeats);
-  updateClient(client, { isBusy: false });
-}
 
 function open(): () => void {
-  const close = openCluster(),
-    timer = setInterval(() => {
-      now.value = performance.now();
-    }, 100);
-  clients.value = clients.value.map((client) => ({ ...client, ...idle }));
-  isRefreshing = false;
-  errorMessage.value = "";
-  server = connect("bank", (message) => {
-    if (message?.clients) void refreshBalances(0);
-    if (message?.id) {
-      pendingRequests.get(message.id)?.(message);
-      pendingRequests.delete(message.id);
-    }
-    if (message?.error) errorMessage.value = message.error;
-  });
+  const closeCluster = openCluster();
+  const hideBank = showBank();
+  const timer = setInterval(() => {
+    now.value = Date.now();
+  }, 100);
   return () => {
     clearInterval(timer);
-    server.close();
-    close();
+    hideBank();
+    closeCluster();
   };
+}
+
+function describeRequest({ verb, amount, account, to }: Form): string {
+  if (verb === "deposit") return `deposit ${amount} into ${account}`;
+  return `${verb} ${amount} from ${account}${verb === "transfer" ? ` to ${to}` : ""}`;
+}
+
+function describeOutcome({ outcome, text, incarnation }: Call): string {
+  if (outcome === "unsent") return "waiting for the web UI server";
+  if (outcome === "waiting") return "waiting for a reply";
+  // An earlier cluster's answer names balances that no longer exist. Incarnations sort by age.
+  if (incarnation && incarnation < (report.value?.position?.incarnation ?? ""))
+    return `${outcome === "ok" ? "applied" : "declined"} in an earlier cluster`;
+  return text;
+}
+
+function CallRow({ call }: { call: Call }) {
+  return (
+    <li class={call.outcome}>
+      <i>{OUTCOME_SYMBOLS[call.outcome]}</i>
+      <div title={describeOutcome(call)}>
+        <em>{describeRequest(call)}</em> <span>{describeOutcome(call)}</span>
+      </div>
+      <time aria-hidden={isPending(call)}>
+        {formatDuration(Math.max(0, isPending(call) ? now.value - call.startedAt : call.latency))}
+      </time>
+    </li>
+  );
 }
 
 function Choice(props: { label: string; value: string; options: string[]; onChange: (value: string) => void }) {
@@ -133,8 +78,8 @@ function Choice(props: { label: string; value: string; options: string[]; onChan
 }
 
 function ClientForm({ index }: { index: number }) {
-  const client = clients.value[index]!,
-    { verb, calls } = client;
+  const client = clients.value[index]!;
+  const { verb, calls } = client;
   const choice = (name: "verb" | "account" | "to", label: string, options: string[]) => (
     <Choice
       label={label}
@@ -148,7 +93,7 @@ function ClientForm({ index }: { index: number }) {
       aria-label={`Client ${index + 1}`}
       onSubmit={(event) => {
         event.preventDefault();
-        void submit(index);
+        submit(index);
       }}
     >
       <p>
@@ -156,6 +101,7 @@ function ClientForm({ index }: { index: number }) {
         <input
           aria-label="Amount"
           inputMode="numeric"
+          maxLength={AMOUNT_LENGTH_MAX}
           value={client.amount}
           onInput={(event) => updateClient(index, { amount: event.currentTarget.value })}
         />
@@ -172,39 +118,50 @@ function ClientForm({ index }: { index: number }) {
         </label>
       </p>
       <ol aria-live={client.repeats ? "off" : "polite"}>
-        {calls.map(({ description, outcome, text, startedAt, latency }) => (
-          <li class={outcome}>
-            <i>{OUTCOME_SYMBOLS[outcome]}</i>
-            <em>{description}</em>
-            <span>
-              {text.replace(/\d{4,}/g, (amount) => Number(amount).toLocaleString("en")) || "waiting for a reply"}
-            </span>
-            <time>{formatDuration(outcome === "waiting" ? Math.max(0, now.value - startedAt) : latency)}</time>
-          </li>
+        {calls.map((call) => (
+          <CallRow key={call.key} call={call} />
         ))}
       </ol>
     </form>
   );
 }
 
-function Bank() {
-  if (errorMessage.value) return <p class="muted">{errorMessage.value}</p>;
-  const amounts = Object.values(balances.value),
-    isIdle = clients.value.every(({ calls }) => calls[0]?.outcome !== "waiting");
+/** Return the reason why the balances cannot be confirmed, or "" if there is no problem. */
+function describeProblem(): string {
+  if (connectionError.value) return connectionError.value;
+  if (report.value?.state === "unavailable") return "Not confirmed: the cluster is unavailable.";
+  return report.value?.problem ? `Not confirmed: a read failed (${report.value.problem}).` : "";
+}
+
+function Balances() {
+  const isConfirmed = report.value?.state === "confirmed";
+  const problem = describeProblem();
   return (
-    <>
+    <div class={isConfirmed ? "balances" : "balances unconfirmed"}>
       <dl>
         {ACCOUNTS.map((account) => (
           <div>
             <dt>Account {account}</dt>
-            <dd>{balances.value[account]?.toLocaleString("en") ?? "–"}</dd>
+            <dd>{report.value?.balances[account] ?? "–"}</dd>
           </div>
         ))}
         <div class="sum">
           <dt>Total</dt>
-          <dd>{isIdle && amounts.length ? amounts.reduce((sum, amount) => sum + amount).toLocaleString("en") : "…"}</dd>
+          <dd>{report.value?.total ?? "–"}</dd>
         </div>
       </dl>
+      <p role="status" class={problem ? "fault" : ""}>
+        {problem || (isConfirmed ? "" : "Reading the balances …")}
+      </p>
+    </div>
+  );
+}
+
+function Bank() {
+  if (report.value?.state === "absent") return <p class="muted">{report.value.problem}</p>;
+  return (
+    <>
+      <Balances />
       {clients.value.map((_, index) => (
         <ClientForm index={index} />
       ))}
