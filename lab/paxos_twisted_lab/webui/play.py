@@ -24,7 +24,7 @@ def make_lesson_view(reactor: Any, built_in: Mapping[str, Lesson], added: Mappin
     # Only the built-in lessons hide terms. They introduce the screens' whole vocabulary, so any other term, such as
     # "node", is an ordinary word there, and hiding it would blank them.
     later_terms = {name: make_later_terms_pattern(built_in, name) for name in built_in}
-    cooperator = Cooperator(scheduler=partial(reactor.callLater, 0))  # type: ignore[arg-type]
+    cooperator = Cooperator(scheduler=partial(reactor.callLater, 0))
     return partial(LessonSession, {**built_in, **added}, later_terms, cooperator)
 
 
@@ -55,7 +55,7 @@ class LessonSession(ViewSession):
         self._send = send
         self._name = ""
         self._attempt: LessonAttempt | None = None
-        self._request: CooperativeTask | None = None
+        self._request: CooperativeTask[Iterator[None]] | None = None
         """The request in progress."""
         choices = [
             {"name": name, "title": lesson.title, "fingerprint": lesson.fingerprint} for name, lesson in lessons.items()

@@ -2,10 +2,12 @@
 
 import os
 import sys
+from pathlib import Path
 
 import pytest
 
 from paxos_twisted.common.text_input import FileError
+from paxos_twisted_lab.webui.lesson_schema import Lesson
 from paxos_twisted_lab.webui.lessons import LESSON_BYTES_MAX, LESSONS_DIR, load_lessons, make_later_terms_pattern
 
 LESSON = """\
@@ -31,7 +33,7 @@ tasks:
 """
 
 
-def load(directory, data, name="mine.yaml"):
+def load(directory: Path, data: bytes, name: str = "mine.yaml") -> dict[str, Lesson]:
     directory.mkdir(exist_ok=True)
     (directory / name).write_bytes(data)
     return load_lessons([directory])
@@ -49,7 +51,7 @@ def load(directory, data, name="mine.yaml"):
     ],
     ids=["bom", "cr", "blanks", "True", "yml", "capitals"],
 )
-def test_ordinary_variant_gives_the_same_lesson(tmp_path, data, name):
+def test_ordinary_variant_gives_the_same_lesson(tmp_path: Path, data: bytes, name: str) -> None:
     assert load(tmp_path / "variant", data, name) == load(tmp_path / "clean", LESSON.encode())
 
 
@@ -78,7 +80,7 @@ def test_ordinary_variant_gives_the_same_lesson(tmp_path, data, name):
     ],
     ids=lambda value: str(value)[:20],
 )
-def test_mistake_is_reported_with_its_line(tmp_path, right, wrong, line, cause):
+def test_mistake_is_reported_with_its_line(tmp_path: Path, right: str, wrong: str, line: int, cause: str) -> None:
     with pytest.raises(FileError) as caught:
         load(tmp_path, LESSON.replace(right, wrong).encode())
     assert str(caught.value).startswith(f"{tmp_path / 'mine.yaml'}:{line}: ")
@@ -90,18 +92,18 @@ def test_mistake_is_reported_with_its_line(tmp_path, right, wrong, line, cause):
     [(b"", "is empty"), (LESSON.encode("utf-16"), "not UTF-8"), (b"#" * (LESSON_BYTES_MAX + 1), "exceeds the limit")],
     ids=["empty", "utf-16", "huge"],
 )
-def test_unusable_file_is_refused(tmp_path, data, cause):
+def test_unusable_file_is_refused(tmp_path: Path, data: bytes, cause: str) -> None:
     with pytest.raises(FileError, match=cause):
         load(tmp_path, data)
 
 
-def test_hidden_files_are_not_lessons(tmp_path):
+def test_hidden_files_are_not_lessons(tmp_path: Path) -> None:
     with pytest.raises(FileError, match=r"has no readable \.yaml"):
         load(tmp_path, b"\0\5\26\7", "._mine.yaml")
     assert list(load(tmp_path, LESSON.encode())) == ["mine"]
 
 
-def test_lesson_with_the_name_of_another_replaces_nothing(tmp_path):
+def test_lesson_with_the_name_of_another_replaces_nothing(tmp_path: Path) -> None:
     for directory in "ab":
         load(tmp_path / directory, LESSON.replace("Café", directory).encode(), "01-quorum.yaml")
     lessons = load_lessons([LESSONS_DIR, tmp_path / "a", tmp_path / "b", tmp_path / "b/../a"])
@@ -110,7 +112,7 @@ def test_lesson_with_the_name_of_another_replaces_nothing(tmp_path):
 
 
 @pytest.mark.skipif(sys.platform == "darwin", reason="macOS allows only UTF-8 in file names")
-def test_name_in_another_encoding_becomes_text(tmp_path):
+def test_name_in_another_encoding_becomes_text(tmp_path: Path) -> None:
     assert list(load(tmp_path, LESSON.encode(), os.fsdecode(b"\xfcbung.yaml"))) == ["\N{REPLACEMENT CHARACTER}bung"]
 
 
@@ -132,7 +134,7 @@ def test_name_in_another_encoding_becomes_text(tmp_path):
         ("goal: {free_delivery: true}", "there is no message to deliver"),
     ],
 )
-def test_task_that_cannot_be_finished_is_reported_with_its_cause(tmp_path, task, cause):
+def test_task_that_cannot_be_finished_is_reported_with_its_cause(tmp_path: Path, task: str, cause: str) -> None:
     text = f"""\
 title: Stuck
 text: []
@@ -147,12 +149,12 @@ tasks:
     assert cause in caught.value.cause
 
 
-def test_cluster_that_does_not_start_is_reported(tmp_path):
+def test_cluster_that_does_not_start_is_reported(tmp_path: Path) -> None:
     with pytest.raises(FileError, match=r"mine\.yaml:\d: the cluster does not start: "):
         load(tmp_path, LESSON.replace("alpha: 2", "delay_ms: -5").encode())
 
 
-def test_spaces_between_terms_do_not_matter(tmp_path):
+def test_spaces_between_terms_do_not_matter(tmp_path: Path) -> None:
     load(tmp_path, LESSON.encode(), "1.yaml")
     lessons = load(tmp_path, f"{LESSON}terms: {{'round,ballot, ': A number.}}".encode(), "2.yaml")
     assert "(?:Ballot|Round|ballot|round)" in make_later_terms_pattern(lessons, "1")

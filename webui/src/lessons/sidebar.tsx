@@ -1,5 +1,5 @@
 // The sidebar of a lesson or game: its tasks, and the buttons that act on the cluster.
-import { useEffect, useLayoutEffect, useRef } from "preact/hooks";
+import { useEffect, useRef } from "preact/hooks";
 import { curlQuotes } from "../recording";
 import { describeRole } from "../roles";
 import { link, route } from "../server";
@@ -150,17 +150,11 @@ export function Sidebar({ view }: { view: string }) {
   const isRewound = now < rec.data.end && !isAnimating; // The controls act on the present, and would not match the diagrams.
   const isWon = view === "play" && !lesson.has_used_show_me;
   const isTextShown = !completed && !hasIntroduction(lesson);
-  const sidebar = useRef<HTMLDivElement>(null);
-  useLayoutEffect(() => {
-    // Rewinding removes the controls, one of which may have had the focus.
-    if (isRewound && document.activeElement === document.body) sidebar.current!.focus({ preventScroll: true });
-  }, [isRewound]);
   return (
     <div
       class={connectionError.value ? "game disconnected" : "game"}
       aria-busy={!!pendingRequest.value}
       tabIndex={-1}
-      ref={sidebar}
       onClickCapture={ignoreRepeatedClick}
       onClick={keepFocus}
     >
