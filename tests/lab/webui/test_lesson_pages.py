@@ -62,7 +62,7 @@ def test_lesson_and_game_can_be_completed_in_browser(url: str, tmp_path: Path) -
         page.run("document.querySelector('.introduction button').click()")
         press("Send request: node 3", "Kill: node 1", "Send request: node 3", "Kill: node 2", "Send request: node 3")
         assert "There is no reply, and" in read_sidebar()
-        assert page.run("document.querySelector('h1').innerText").startswith("There is no leader.")
+        assert page.run("document.querySelector('h1').innerText").startswith("There is no quorum.")
         press("Restart: node 1")
         assert "Lesson complete." in read_sidebar()
         page.run("document.querySelector('.background').open = true")
