@@ -140,6 +140,14 @@ def test_gallery_entry_ends_on_its_violation(page: Browser, name: str) -> None:
         check_quorums(page, counterexample, slots[-1])
 
 
+def test_message_in_flight_at_the_violation_is_not_drawn_as_lost(page: Browser) -> None:
+    open_entry(page, "pb-one-backup-enough")
+    steps = read_all(page, ".events span")
+    lost = page.run("page.recording.value.messages.filter(message => message.isLost).map(message => message.src)")
+    for node in lost:
+        assert any(re.search(rf": node {node} .*; the message (is lost|does not reach)", step) for step in steps)
+
+
 def test_panels_follow_steps_that_happen_in_one_instant(page: Browser) -> None:
     open_entry(page, "phase1-minority")
     roles = {text: summary for _, text, summary in page.run(VISIT_EVERY_STEP)}

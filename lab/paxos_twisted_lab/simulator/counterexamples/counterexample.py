@@ -19,6 +19,7 @@ from paxos_twisted_lab.simulator.mutation import Mutant, run_baseline, run_mutat
 from paxos_twisted_lab.simulator.swarm import RunResult
 from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions, Trace
 from paxos_twisted_lab.simulator.tracing.trace_filter import (
+    IN_FLIGHT_MS,
     LINK_CHANGES,
     format_nodes,
     group_steps,
@@ -98,6 +99,7 @@ def pack_counterexample(counterexample: Counterexample) -> dict[str, Any]:
     """Pack a recording of only the selected lines and the failing slots, in which each step has a time of its own."""
     mutant, violation, lines, recorder = counterexample
     recording = copy(recorder.get_recording())
+    run_end_ms = recording.end_ms
     if violation.invariant == "linearizability":
         recording.end_ms = lines[-1].time_ms
     slots = _get_log_slots(violation)
@@ -115,7 +117,7 @@ def pack_counterexample(counterexample: Counterexample) -> dict[str, Any]:
     }
     arrivals = [message.sent_ms + max(message.latency_ms, 1) for message in messages.values()]
     clock = ReplayClock(steps, [recording.end_ms, *arrivals])
-    recording.messages = _retime_messages(messages, clock)
+    recording.messages = _retime_messages(messages, clock, run_end_ms)
     _retime_changes(recording, clock)
     recording.events = [
         RecordedEvent(time_ms, step[-1].node, get_event_kind(step[0]), _describe_step(step, len(recording.nodes)))
@@ -163,7 +165,9 @@ def _keep_evidence(recording: Recording, lines: Sequence[TraceLine], violation: 
     recording.protocol = [sample for sample in recording.protocol if sample[0] <= end_ms]
 
 
-def _retime_messages(messages: Mapping[int, RecordedMessage], clock: ReplayClock) -> list[RecordedMessage]:
+def _retime_messages(
+    messages: Mapping[int, RecordedMessage], clock: ReplayClock, run_end_ms: int
+) -> list[RecordedMessage]:
     """Move messages, which are keyed by their index in the run, to their times in the replay."""
     send_times = {index: clock.place_send(message) for index, message in messages.items()}
     order = sorted(messages, key=send_times.__getitem__)
@@ -172,6 +176,10 @@ def _retime_messages(messages: Mapping[int, RecordedMessage], clock: ReplayClock
     for index in order:
         message = messages[index]
         latency_ms = max(clock.place(message.sent_ms + message.latency_ms) - send_times[index], TRANSIT_MS_MIN)
+        if message.is_lost and message.sent_ms + IN_FLIGHT_MS > run_end_ms:
+            # The violation ended the run before the message could arrive, so it stays in flight until the replay ends.
+            message = replace(message, is_lost=False)
+            latency_ms = clock.end_ms + 3 * IDLE_MS_MAX - send_times[index]
         cause = new_indexes.get(message.cause, -1)
         new_indexes[index] = len(retimed)
         retimed.append(replace(message, sent_ms=send_times[index], latency_ms=latency_ms, cause=cause))
