@@ -1,10 +1,10 @@
 // The event list.
-import { computed, signal } from "@preact/signals";
+import { computed, signal, untracked } from "@preact/signals";
 import { useEffect, useRef } from "preact/hooks";
 import { curlQuotes, type Event, type Recording } from "./recording";
 import { formatClockTime } from "./sequence";
 import { inspectedNode, live, recording, seek, selected, t } from "./state";
-import { currentEventIndex, selectEvent } from "./steps";
+import { currentEventIndex, findCurrentIndex, selectEvent } from "./steps";
 import { simplify } from "./terms";
 
 const LIVE_INTERVAL_MS_MAX = 10_000; // A later event has nothing to do with the fault.
@@ -46,7 +46,7 @@ export function EventList() {
     events = rec.data.events.filter(
       (event) => (rec.data.live || event.t >= (rec.data.from ?? rec.data.start)) && simplify(event.text),
     );
-  const reached = new Set(rec.data.events.slice(0, currentEventIndex.peek() + 1));
+  const reached = new Set(rec.data.events.slice(0, untracked(findCurrentIndex) + 1));
   const current = events.findLastIndex((event) => reached.has(event));
   const list = useRef<HTMLOListElement>(null);
   useEffect(() => {
@@ -78,14 +78,18 @@ export function EventList() {
   );
 }
 
-/** The position within the steps of a counterexample. */
+/** The position within the steps of a counterexample, and for a phone, where the list is out of view, the step itself. */
 export function StepCounter() {
-  const rec = recording.value!;
+  const { events } = recording.value!.data;
+  const index = currentEventIndex.value;
   return (
-    <p class="clock">
-      <small>step&nbsp;</small>
-      {currentEventIndex.value + 1}
-      <small>&nbsp;of {rec.data.events.length}</small>
-    </p>
+    <>
+      <p class="clock">
+        <small>step&nbsp;</small>
+        {index + 1}
+        <small>&nbsp;of {events.length}</small>
+      </p>
+      <p class="step">{curlQuotes(events[index]?.text ?? "")}</p>
+    </>
   );
 }

@@ -18,7 +18,7 @@ t.subscribe((now) => {
 const getEvents = () => recording.value?.data.events ?? [];
 
 /** Return the index of the event that the user stepped to, or else of the latest one. It is -1 before the first. */
-function findCurrentIndex(): number {
+export function findCurrentIndex(): number {
   const events = getEvents();
   const latest = lastIndexAt(events, t.value);
   if (cursor.value?.t !== t.value || events[latest]?.t !== t.value) return latest;

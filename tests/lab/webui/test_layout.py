@@ -8,11 +8,13 @@ from typing import Any, Final
 import pytest
 
 from paxos_twisted.observability.recording.page import render_player
+from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.simulator.counterexamples.counterexample import pack_counterexample
 from paxos_twisted_lab.webui.game import Game, GameConfig
 from tests.cluster_tools import start
 from tests.lab.webui.browser import Browser
 from tests.lab.webui.panels import NEXT_FRAME, record_cached_counterexample, show
+from tests.relaxed_timeouts import RELAXED_CONFIG
 
 pytestmark = [pytest.mark.integration, pytest.mark.requires("chromium"), pytest.mark.stage("examples")]
 
@@ -27,7 +29,8 @@ FIND_HIDDEN_PARTS: Final = """(() => {
         return points.every(([x, y]) => part.contains(document.elementFromPoint(x, y)));
     };
     const parts = document.querySelectorAll(
-        'h1, canvas, .controls button, .actions button, .quorums p, .legend, .epaxos > *, .subtitle button');
+        'h1, canvas, .controls button, .actions button, .quorums p, .legend, .epaxos > *, .subtitle button,'
+        + '.node-table tr, .node-table p');
     const hidden = [...parts].filter((part) => {
         if (!part.checkVisibility()) return false;
         if (innerWidth < 600) part.scrollIntoView({block: 'center'});  // Only a phone may need to scroll.
@@ -102,7 +105,7 @@ def test_failover_fits_every_screen(page: Browser, tmp_path: Path, engine: str, 
     check_every_screen(page, [suspected - 1, recording.end_ms - 1])
 
 
-@pytest.mark.parametrize("name", ["restart-loses-votes", "pb-one-backup-enough", "epaxos-fast-quorum-too-small"])
+@pytest.mark.parametrize("name", ["restart-loses-votes", "pb-one-backup-enough", "epaxos-deps-not-merged"])
 def test_counterexample_fits_every_screen(page: Browser, tmp_path: Path, name: str) -> None:
     counterexample = record_cached_counterexample(name)
     assert counterexample is not None
@@ -123,3 +126,18 @@ def test_simulation_fits_every_screen(page: Browser, tmp_path: Path) -> None:
                 check_every_screen(page, [page.run("page.t.value")])
         finally:
             server.terminate()
+
+
+def test_live_view_of_five_nodes_fits_every_screen(page: Browser, tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path / "cluster", nodes=5, extra_config=RELAXED_CONFIG) as cluster:
+        cluster.start()
+        cluster.wait_ready(timeout_s=120)
+        with start("paxoscluster", "ui", "--port", 0, "--dir", tmp_path / "cluster") as server:
+            assert server.stdout is not None
+            try:
+                page.open(f"{server.stdout.readline().split()[0]}/cluster")
+                page.wait("!!document.querySelector('.node-table') && !!document.querySelector('.actions button')")
+                check_every_screen(page, [page.run("page.t.value")])
+            finally:
+                page.open("about:blank")
+                server.terminate()
