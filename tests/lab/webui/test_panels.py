@@ -25,6 +25,7 @@ def record_failover(engine: str, fault: str, remedy: str) -> tuple[Recording, in
     """Record a fault of the leader and its remedy, and return the recording and that node."""
     game = Game("Failover", GameConfig(engine=engine, clients=2))
     leader = game.cluster.leader()
+    assert leader is not None
     for action in (fault, remedy):
         game.dispatch(action, str(leader))
         game.cluster.run(600)
