@@ -3,7 +3,7 @@
 // This module stores only what the nodes have reported, and computes the history from all of it whenever something is
 // added. The order in which reports arrive therefore has no effect, and a page that watched, a reloaded page and an
 // export show the same history for the same reports. Times are recording times in milliseconds.
-import { listEvents, type ReportedEvent } from "./reported-events";
+import { listEvents, type ReportedEvent } from "./reported_events";
 import { isUnavailable, lastIndexAt, type Event, type Recording, type RecordingSegment, type State } from "./recording";
 
 /** What the page learns from a poll that brings no data. */

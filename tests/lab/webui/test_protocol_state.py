@@ -7,7 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from paxos_twisted_lab.local.cluster import LocalCluster
-from paxos_twisted_lab.webui.lessons import GAMES_DIR, LESSONS_DIR, LessonAttempt, load_lessons
+from paxos_twisted_lab.webui.lesson_attempt import LessonAttempt
+from paxos_twisted_lab.webui.lessons import GAMES_DIR, LESSONS_DIR, load_lessons
 from tests.cluster_tools import check_output
 from tests.lab.webui.browser import Browser
 from tests.relaxed_timeouts import RELAXED_CONFIG
