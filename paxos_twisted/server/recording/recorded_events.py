@@ -49,7 +49,7 @@ def _convert_event(event: NodeEvent, node: NodeId, origin_ns: int) -> RecordedEv
         node=event.peer if peer_status and event.peer else node,
         kind=HIGHLIGHTS.get(event.event, event.event),
         text=text,
-        status=peer_status or OWN_STATUSES.get(event.event, ""),
+        status=peer_status or OWN_STATUSES.get(event.event) or "",
         id=event.time_ns // 1000,
         duration_ms=event.duration_ms,
     )
