@@ -263,7 +263,7 @@ gallery: $(DEV) $(VENV)/.docs ## build the documentation site with the counterex
 	@mkdir -p build/docs
 	@$(BIN)/paxossim gallery build/docs/gallery.html --jobs $(CPUS)
 	@$(SPHINX)
-	@GALLERY_FILE=build/docs/gallery.html $(PYTEST) tests/lab/webui/test_player.py -k gallery
+	@GALLERY_FILE=build/docs/gallery.html $(PYTEST) tests/lab/webui/test_player.py tests/lab/webui/test_gallery_panels.py -k gallery
 
 wheel: $(READY) ## build dist/*.whl
 	@$(PIP) wheel --quiet --no-deps --no-build-isolation --wheel-dir dist .

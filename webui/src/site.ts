@@ -69,7 +69,7 @@ export function openSite(): void {
   t.value = query.has("t")
     ? Math.min(loaded.data.end, loaded.data.start + Number(query.get("t")))
     : fault && !loaded.data.rule
-      ? fault.t - 12
+      ? Math.max(loaded.data.start, fault.t - 12)
       : loaded.data.start;
   recording.value = loaded;
   requestAnimationFrame(() => {

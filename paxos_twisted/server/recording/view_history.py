@@ -94,7 +94,7 @@ class ViewHistory:
         peer = event.peer or NO_NODE
         match event.event:
             case "campaign" | "phase1":
-                view = view._replace(role=Role.CANDIDATE, leader=NO_NODE, rnd=NO_ROUND)
+                view = view._replace(role=Role.CANDIDATE, leader=NO_NODE, rnd=event.rnd or NO_ROUND)
             case "leader":
                 role = Role.LEADER if peer == node else Role.FOLLOWER
                 view = view._replace(role=role, leader=peer, rnd=event.rnd or NO_ROUND)
