@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import click
 
-from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeNotListeningError, describe_errors, query_all
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, describe_errors, query_all
 from paxos_twisted.admin.ui_actions import FAULT_RULES, HEAL, RESIGN, rules_for_action
 from paxos_twisted.cli.command_line import EXIT_FAILED, GlobalOptions, ReachabilityNotices, fail
 from paxos_twisted.common.types import NodeId
@@ -101,7 +101,7 @@ class _ProxyRequestHandler(BaseHTTPRequestHandler):
         try:
             code, content_type, body = self.server.route(self.command, self.path)
         except NodeError as error:
-            code = 503 if isinstance(error, NodeNotListeningError) else 502  # The page shows 503 as a dead node.
+            code = 502
             content_type = TEXT_PLAIN
             body = str(error).encode()
         self.send_response(code)

@@ -90,6 +90,9 @@ class EventLog:
         return [node_event for node_event in self._events if node_event.time_ns > monotonic_ns]
 
     def _add(self, node_event: NodeEvent) -> None:
+        # A node without a quorum keeps starting pre-votes, which would evict the events that explain the outage.
+        if len(self._events) == self._events.maxlen and node_event.event == self._events[-1].event == "campaign":
+            self._events.pop()
         self._events.append(msgspec.structs.replace(node_event, time_ns=self._now_ns()))
         if self.listener is not None:
             self.listener(node_event)

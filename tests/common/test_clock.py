@@ -28,6 +28,7 @@ ALLOWED_USES = {
     ("ansible/roles/backup/files/backup_job/verify.py", "time.time"): "the time of the last test restore",
     ("lab/paxos_twisted_lab/simulator/checks/determinism.py", "time.ctime"): "detects calls by applications",
     ("lab/paxos_twisted_lab/simulator/checks/determinism.py", "time.gmtime"): "detects calls by applications",
+    ("lab/paxos_twisted_lab/webui/play.py", "task.Cooperator"): "replaces its clock",
     ("paxos_twisted/common/clock.py", "time.time_ns"): "converts monotonic timestamps",
     ("paxos_twisted/common/clock.py", "twisted.internet.reactor"): "installs the monotonic clock",
     ("paxos_twisted/server/services/monitor.py", "time.time_ns"): "event timestamps",

@@ -269,7 +269,7 @@ def test_transfer_applies_once_when_leader_is_killed_from_ui(faultable_cluster: 
     try:
         with Browser(tmp_path) as page:
             page.open(f"{address.partition('#')[0]}#guessed/bank")
-            page.wait("document.querySelector('.loading')?.innerText.includes('open the address that it prints')")
+            page.wait("document.querySelector('.loading')?.innerText.includes('access key')")
             assert page.run("document.querySelectorAll('button').length") == 0
 
             def click(*names: str) -> None:

@@ -17,6 +17,7 @@ from paxos_twisted.consensus.events import (
     SteppedDown,
     Suspected,
 )
+from paxos_twisted.observability.event_log import EventLog
 from paxos_twisted.observability.events import NEW_MEMBER_GRACE_MS, DurationRecorder, EventReporter
 from paxos_twisted.observability.metrics.catalog import Metrics
 from paxos_twisted.observability.metrics.metric_types import NodeLabels
@@ -227,3 +228,11 @@ def test_absent_new_member_is_reported_suspected_once(node: ObservedNode) -> Non
     for ms, count in (NEW_MEMBER_GRACE_MS - 1, 0), (NEW_MEMBER_GRACE_MS, 1), (2 * NEW_MEMBER_GRACE_MS, 1):
         node.advance_to(ms).events.on_tick()
         assert node.metrics.suspicions["1"] == count
+
+
+def test_repeated_pre_votes_do_not_evict_the_cause_of_an_outage():
+    event_log = EventLog(lambda: 1.0, lambda: 0)
+    event_log.record("link_refused", 2)
+    for _ in range(1000):
+        event_log.record("campaign")
+    assert event_log.since(0)[0].event == "link_refused"

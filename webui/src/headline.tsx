@@ -1,6 +1,6 @@
 // The sentence at the top of the page, which sums up the cluster at the playback position.
 import { StepCounter } from "./events";
-import { PROBLEMS, getCondition, isQuorumLost } from "./health";
+import { PROBLEMS, findLeader, getCondition, isQuorumLost, listMembers } from "./health";
 import type { Recording } from "./recording";
 import { formatClockTime } from "./sequence";
 import { recording, t } from "./state";
@@ -53,7 +53,7 @@ function describeBrokenLink(rec: Recording, now: number, healthy: number[]): str
 
 /** Summarize the current node and link faults. */
 function describeHealth(rec: Recording, now: number): string {
-  const { nodes } = rec.data;
+  const nodes = listMembers(rec, now);
   const byCondition = Object.groupBy(nodes, (node) => getCondition(rec, node, now));
   const sentences = PROBLEMS.filter((problem) => byCondition[problem]).map(
     (problem) => `${formatSubject(byCondition[problem]!)} ${problem}.`,
@@ -62,6 +62,9 @@ function describeHealth(rec: Recording, now: number): string {
   if (brokenLink) sentences.push(brokenLink);
   if (byCondition.unknown) sentences.push(`There is no data for ${formatNodes(byCondition.unknown)}.`);
   if (!sentences.length) sentences.push("All nodes are up.");
+  if (nodes.join() !== rec.data.nodes.join()) sentences.push(`The members are ${formatNodes(nodes)}.`);
+  const outdated = nodes.filter((node) => rec.outdatedNodes.has(node));
+  if (outdated.length) sentences.push(`${formatSubject(outdated)} too old to report links and message faults.`);
   const faulty = nodes.filter((node) => !["", "partition"].includes(rec.fault(node, now)));
   if (faulty.length) sentences.push(`Message faults are set on ${formatNodes(faulty)}.`);
   return sentences.join(" ");
@@ -70,7 +73,7 @@ function describeHealth(rec: Recording, now: number): string {
 /** Say which nodes serve clients, or why none does. */
 function Leadership({ rec, now }: { rec: Recording; now: number }) {
   const { nodes, leaderless } = rec.data;
-  const leader = rec.leader(now);
+  const leader = findLeader(rec, now);
   const hasQuorum = !isQuorumLost(rec, now);
   // A leader that has lost its quorum needs a timeout to notice, and in no-partitions mode it keeps serving.
   if (leader && !leaderless)

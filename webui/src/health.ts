@@ -42,3 +42,18 @@ export function isQuorumLost(rec: Recording, t: number): boolean {
     return members.filter(canReach).length > members.length / 2;
   });
 }
+
+/** Return the nodes that some running node counts as members. They differ from the page's after a reconfiguration. */
+export function listMembers(rec: Recording, t: number): number[] {
+  const reporting = rec.data.nodes.filter((node) =>
+    ["leader", "candidate", "follower"].includes(rec.state(node, t).role),
+  );
+  const members = new Set(reporting.flatMap((node) => rec.members(node, t)));
+  return members.size ? [...members].sort((a, b) => a - b) : rec.data.nodes;
+}
+
+/** Return the leader, which may be a member that was added after the page was loaded. */
+export function findLeader(rec: Recording, t: number): number | undefined {
+  const followed = rec.data.nodes.map((node) => rec.state(node, t)).filter(({ role }) => role === "follower");
+  return rec.leader(t) ?? followed.find(({ leader }) => leader > 0 && !rec.data.nodes.includes(leader))?.leader;
+}

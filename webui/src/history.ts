@@ -6,7 +6,7 @@
 import { listEvents, type ReportedEvent } from "./reported_events";
 import { isUnavailable, lastIndexAt, type Event, type Recording, type RecordingSegment, type State } from "./recording";
 
-/** What the page learns from a poll that brings no data. */
+/** What the page learns from a poll that brings no data. Only the owner of the process can answer "down". */
 export type Silence = "down" | "paused" | "starting" | "unknown";
 
 /** A node's own account of its role, or else the `Silence` that the page met. */
@@ -19,6 +19,7 @@ interface View {
   t: number;
   members: number[];
   suspected: number[];
+  unseen: number[];
   fault: string;
 }
 
@@ -42,14 +43,20 @@ const CLOCK_JITTER_MS = 2; // Consecutive segments may appear to overlap, or to 
 const EVENTS_PER_NODE_MAX = 512; // Twice what a node retains.
 const NO_REPORT: Report = { t: -Infinity, role: "unknown", leader: 0, rnd: -1, isOwn: false };
 
-const getIdentity = (event: Event) => `${event.id} ${event.node} ${event.kind}`;
-
 /** Append a row, unless it differs from the last one only in its time. Return whether it was appended. */
 function appendChange<T extends { t: number }>(rows: T[], row: T): boolean {
   const last = rows.at(-1);
   if (last && JSON.stringify({ ...last, t: 0 }) === JSON.stringify({ ...row, t: 0 })) return false;
   rows.push({ ...row, t: Math.max(row.t, last?.t ?? -Infinity) });
   return true;
+}
+
+/** Make room among a node's events. The repeats that the list does not show go first, and then the oldest. */
+function evict(events: Map<string, Event>): void {
+  const sorted = [...events].sort(([, a], [, b]) => a.t - b.t);
+  const distinct = sorted.filter(([, event], i) => event.status || event.text !== sorted[i - 1]?.[1].text);
+  events.clear();
+  for (const [key, event] of distinct.slice(-EVENTS_PER_NODE_MAX)) events.set(key, event);
 }
 
 export class ClusterHistory {
@@ -76,35 +83,40 @@ export class ClusterHistory {
       this.append(reports, { ...NO_REPORT, t: known.reportedUntil });
     for (const [t, role, leader, rnd] of segment.roles)
       this.append(reports, { t: start + t / 1000, role, leader, rnd, isOwn: true });
-    for (const [t, members, suspected, fault] of segment.views ?? [])
-      this.append(views, { t: start + t / 1000, members, suspected, fault });
+    for (const [t, members, suspected, unseen, fault] of segment.views ?? [])
+      this.append(views, { t: start + t / 1000, members, suspected, unseen, fault });
+    if (segment.views?.length) this.recording.outdatedNodes.delete(node);
+    else this.recording.outdatedNodes.add(node);
     known.reportedUntil = start + (segment.end - segment.start) / 1000;
   }
 
-  /** Record that a node gave no data to a poll that was sent at time t. */
+  /** Record that a node has been silent since time t. What it did between its last segment and t is unknown. */
   addSilence(node: number, role: Silence, t: number): void {
     const { reports, reportedUntil } = this.nodes.get(node)!;
-    const last = reports.at(-1);
-    if (last?.role === role) return;
-    if (last?.role === "unknown") t = reports.pop()!.t; // The cause of the silence has become known.
-    this.append(reports, { ...NO_REPORT, role, t: last?.isOwn ? reportedUntil : t });
+    if (reports.at(-1)?.isOwn) this.append(reports, { ...NO_REPORT, t: reportedUntil });
+    this.append(reports, { ...NO_REPORT, role, t });
   }
 
   /** Add events that a node has reported. Known ones are ignored. */
   addEvents(node: number, events: Event[]): void {
     const known = this.nodes.get(node)!.events;
     for (const event of events) {
-      known.set(getIdentity(event), event);
+      const id = event.id ?? Math.round(event.t + this.recording.date); // Nodes of 0.6.0 send no ID.
+      known.set(`${id} ${event.node} ${event.kind}`, event);
       this.hasChanged = true;
     }
-    for (const identity of known.keys().take(Math.max(0, known.size - EVENTS_PER_NODE_MAX))) known.delete(identity);
+    if (known.size > EVENTS_PER_NODE_MAX) evict(known);
   }
 
-  /** Forget a node's events if it now belongs to another cluster, as after `paxoscluster up --fresh`. */
+  /** Forget the events of a node's earlier processes if it has joined another cluster, as after `up --fresh`. */
   setIncarnation(node: number, incarnation: string): void {
     const known = this.nodes.get(node)!;
     if (!incarnation || incarnation === known.incarnation) return;
-    if (known.incarnation) known.events.clear();
+    if (known.incarnation) {
+      const starts = [...known.events.values()].filter((event) => event.status === "started");
+      const startedAt = Math.max(...starts.map((event) => event.t));
+      for (const [key, event] of known.events) if (event.t < startedAt) known.events.delete(key);
+    }
     known.incarnation = incarnation;
     this.hasChanged = true;
   }
@@ -174,7 +186,7 @@ export class ClusterHistory {
       if (view && report.isOwn && !isUnavailable(report.role)) witnesses.set(node, { ...report, ...view });
     }
     for (const [node, report] of reports) {
-      const isKnown = report.isOwn || report.role === "starting";
+      const isKnown = report.isOwn || report.role === "starting" || report.role === "down";
       const { role, leader, rnd } = isKnown
         ? report
         : absenceOf(node) === "down"
@@ -190,7 +202,7 @@ export class ClusterHistory {
 
   /** Return what its peers say about a node that has not reported, or `observed` if they cannot tell. */
   private askPeers(node: number, observed: Report, witnesses: Map<number, Report & View>): State {
-    const peers = [...witnesses.values()].filter((peer) => peer.members.includes(node));
+    const peers = [...witnesses.values()].filter((peer) => peer.members.includes(node) && !peer.unseen.includes(node));
     if (peers.some((peer) => !peer.suspected.includes(node))) {
       const latest = peers.filter((peer) => peer.leader > 0).sort((a, b) => b.rnd - a.rnd)[0];
       return latest?.leader === node ? { ...latest, role: "leader" } : { ...NO_REPORT, role: "up" };

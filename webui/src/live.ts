@@ -20,8 +20,7 @@ export type Poll = (url: string, after: number) => Promise<RecordingUpdate | Sil
 const httpPoll: Poll = async (url, after) => {
   try {
     const response = await fetch(`${url}/segments?after=${after}`, { signal: AbortSignal.timeout(POLL_TIMEOUT_MS) });
-    if (response.ok) return await response.json();
-    return response.status === 503 && url.startsWith("/") ? "down" : "unknown"; // See ui_proxy.py.
+    return response.ok ? await response.json() : "unknown";
   } catch {
     return "unknown"; // A browser cannot tell a dead node from a stopped proxy or a failed network.
   }
@@ -187,8 +186,9 @@ export class LiveRecorder {
       source.polledAt = null;
       if (typeof result === "string") {
         const hasTimedOut = result === "unknown" && this.time - polledAt > UNRESPONSIVE_MS;
-        this.onSilence(source, hasTimedOut ? "paused" : result, polledAt);
-      } else if (!result.health && !result.segments.length) this.onSilence(source, "starting", polledAt);
+        if (hasTimedOut) this.onSilence(source, "paused", polledAt);
+        else this.onSilence(source, result, this.time);
+      } else if (!result.health && !result.segments.length) this.onSilence(source, "starting", this.time);
       else {
         this.estimateOffset(source, result.now / 1000, polledAt, this.time);
         this.onUpdate(source, result);
@@ -215,9 +215,9 @@ export class LiveRecorder {
     }
   }
 
-  private onSilence(source: Source, silence: Silence, polledAt: number): void {
+  private onSilence(source: Source, silence: Silence, since: number): void {
     source.silence = silence;
-    this.history.addSilence(source.node, silence, polledAt);
+    this.history.addSilence(source.node, silence, since);
     source.isGone = silence === "down" || this.recording.state(source.node, Infinity).role === "down";
   }
 
@@ -226,10 +226,10 @@ export class LiveRecorder {
     source.silence = null;
     source.isGone = false;
     if (update.health) this.health.set(source.node, update.health);
-    this.history.setIncarnation(source.node, update.health?.incarnation ?? "");
     if (source.since === Infinity) source.since = toLocalTime(update.segments[0]?.start ?? Infinity);
     this.addEvents(source, update.event_history, toLocalTime(0));
     for (const segment of update.segments) this.addSegment(source, segment);
+    this.history.setIncarnation(source.node, update.health?.incarnation ?? "");
     source.completeUntil = toLocalTime(update.complete_until);
   }
 

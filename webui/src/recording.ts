@@ -20,7 +20,7 @@ export interface RecordingSegment {
   clients: number;
   protocol?: [t: number, state: ProtocolState][];
   gaps?: [from: number, to: number][];
-  views?: [t: number, members: number[], suspected: number[], fault: string][];
+  views?: [t: number, members: number[], suspected: number[], unseen: number[], fault: string][];
 }
 
 export interface NodeHealth {
@@ -204,6 +204,8 @@ export class Recording {
   readonly gaps: { t: number; to: number; node: number }[] = [];
   /** Real clusters only: the Unix time of t = 0, in milliseconds. */
   date = 0;
+  /** Real clusters only: the nodes of release 0.6.0, which report neither their links nor their message faults. */
+  readonly outdatedNodes = new Set<number>();
   private readonly leaders = new Map<number, number>(); // The leader of each round.
   private readonly votes = new Map<number, Vote[]>();
   private readonly byClient: Call[][] = [];

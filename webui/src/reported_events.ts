@@ -14,13 +14,20 @@ export interface Absence {
 const ENTRIES_MAX = 300;
 const SIGNS_OF_LIFE = ["connected", "reachable", "started"];
 
+/** Reword a suspicion as a node of 0.6.0 reports it during a rolling upgrade. It calls the peer unresponsive. */
+function removeBlame(event: ReportedEvent): ReportedEvent {
+  if (event.status !== "unresponsive") return event;
+  const text = `Node ${event.reporter} suspects node ${event.node} (timeout).`;
+  return { ...event, kind: "suspected", status: "suspected", text };
+}
+
 /** Return the entries of the event list, and the absences of each node that the events prove. */
 export function listEvents(events: ReportedEvent[], quorum: number) {
   const entries: Event[] = [];
   const absences = new Map<number, Absence[]>();
   const suspecters = new Map<number, Set<number>>();
   const lastTexts = new Map<number, string>();
-  for (const event of events.toSorted((a, b) => a.t - b.t || a.reporter - b.reporter)) {
+  for (const event of events.map(removeBlame).sort((a, b) => a.t - b.t || a.reporter - b.reporter)) {
     const { t, node, reporter, text, status = "" } = event;
     const absence = absences.get(node) ?? absences.set(node, []).get(node)!;
     const wasDown = absence.at(-1)?.role === "down";

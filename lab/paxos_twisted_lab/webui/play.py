@@ -24,7 +24,8 @@ def make_lesson_view(reactor: Any, built_in: Mapping[str, Lesson], added: Mappin
     # Only the built-in lessons hide terms. They introduce the screens' whole vocabulary, so any other term, such as
     # "node", is an ordinary word there, and hiding it would blank them.
     later_terms = {name: make_later_terms_pattern(built_in, name) for name in built_in}
-    cooperator = Cooperator(scheduler=partial(reactor.callLater, 0))
+    # One action per turn. The default is a slice of wall-clock time, which a backward step of the clock would prolong.
+    cooperator = Cooperator(lambda: lambda: True, partial(reactor.callLater, 0))
     return partial(LessonSession, {**built_in, **added}, later_terms, cooperator)
 
 

@@ -44,8 +44,8 @@ class RecordingSegment(msgspec.Struct, frozen=True):
     """Changes to EPaxos instances, which are recorded only while a viewer is polling."""
     protocol: list[tuple[int, ProtocolState]] = []
     """Rows of (time, state), recorded only while a viewer is polling."""
-    views: list[tuple[int, tuple[int, ...], list[int], str]] = []
-    """Rows of (time, members, suspected peers, message fault): the state at `start`, then each change.
+    views: list[tuple[int, tuple[int, ...], list[int], list[int], str]] = []
+    """Rows of (time, members, suspected peers, peers not yet connected, message fault), at the same times as `roles`.
 
     The fault is "", an action of `paxos_twisted.admin.ui_actions`, or the text of other rules.
     """

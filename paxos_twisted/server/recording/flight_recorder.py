@@ -265,7 +265,10 @@ class FlightRecorder:
             kinds=[get_message_kind(message_type) for message_type in kinds],
             messages=messages,
             roles=[(time_us, view.role, view.leader, view.rnd) for time_us, view in views],
-            views=[(time_us, view.members, sorted(view.suspected), view.fault) for time_us, view in views],
+            views=[
+                (time_us, view.members, sorted(view.suspected), sorted(view.unseen), view.fault)
+                for time_us, view in views
+            ],
             decided=decided,
             events=convert_events(node_events, self._node, start_ns),
             calls=[

@@ -30,6 +30,8 @@ class NodeView(NamedTuple):
     rnd: int
     members: tuple[int, ...]
     suspected: frozenset[int]
+    unseen: frozenset[int]
+    """The peers to which the node has not connected yet. It trusts them only because their timeout has not expired."""
     fault: str
     """The node's message faults, as `describe_rules` gives them."""
 
@@ -69,6 +71,7 @@ class ViewHistory:
             rnd=engine.round,
             members=tuple(sorted({driver.node, *engine.links.peers})),
             suspected=frozenset(int(peer) for peer, status in peers.items() if status.get("suspected")),
+            unseen=frozenset(peer for peer, link in self._links.links.items() if not link.connect_count),
             fault=describe_rules(self._links.format_faults(), driver.node),
         )
         return time.monotonic_ns(), view
@@ -102,6 +105,8 @@ class ViewHistory:
                 view = view._replace(role=Role.FOLLOWER)
             case "fenced":
                 view = view._replace(role=Role.FENCED)
+            case "link_up":
+                view = view._replace(unseen=view.unseen - {peer})
             case "suspected":
                 view = view._replace(suspected=view.suspected | {peer})
             case "restored":

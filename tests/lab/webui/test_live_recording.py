@@ -11,7 +11,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.multipaxos.messages import HeartbeatReply, HeartbeatRequest
 from paxos_twisted.observability.event_log import NodeEvent
 from paxos_twisted.observability.recording.message_metadata import get_recorded_fields
-from paxos_twisted.observability.recording.page import Recording
+from paxos_twisted.observability.recording.page import RecordedEvent, Recording
 from paxos_twisted.observability.recording.recording_segment import RecordingSegment, RecordingUpdate
 from paxos_twisted.server.recording.recorded_events import convert_events
 from tests.lab.webui.browser import Browser
@@ -54,10 +54,10 @@ def make_update(
     def to_offset_us(time_ms: int) -> int:
         return (time_ms - start) * 1000
 
-    views = [(0, members, [], "")]
+    views = [(0, members, [], [], "")]
     for time_ms, peer, name in events:
         suspected = set(views[-1][2]) - {peer} | ({peer} if name in ("refused", "suspects") else set())
-        views.append((to_offset_us(time_ms), members, sorted(suspected), ""))
+        views.append((to_offset_us(time_ms), members, sorted(suspected), [], ""))
     segment = RecordingSegment(
         node=node,
         start=start * 1000,
@@ -157,7 +157,38 @@ def test_quorum_is_a_majority_of_the_current_members(page: Browser, tmp_path: Pa
     crashes = [(1000, node, "refused") for node in (3, 4, 5)]
     leader = make_update(1, [(0, "leader", 1, 1001)], crashes)
     open_recording(page, tmp_path, leader, make_update(2, [(0, "follower", 1, 1001)], crashes), size=5)
-    assert read_headline(page, 3000) == "Node 1 leads. Nodes 3, 4 and 5 are down."
+    assert read_headline(page, 3000) == "Node 1 leads. Node 3 is down. The members are nodes 1, 2 and 3."
+
+
+def test_leader_that_was_added_later_is_named(page: Browser, tmp_path: Path) -> None:
+    updates = [make_update(node, [(0, "follower", 4, 1004)], members=(1, 2, 3, 4)) for node in (1, 2, 3)]
+    open_recording(page, tmp_path, *updates)
+    assert read_headline(page, 3000).startswith("Node 4 leads. There is no data for node 4.")
+
+
+def test_node_does_not_vouch_for_peers_that_it_has_never_reached(page: Browser, tmp_path: Path) -> None:
+    update = make_update(2, [(0, "follower", -1, -1)], views=[(0, (1, 2, 3), [], [1, 3], "")])
+    open_recording(page, tmp_path, update)
+    assert read_headline(page, 500) == "No leader is known. There is no data for nodes 1 and 3."
+
+
+def test_repeated_pre_votes_do_not_evict_a_crash(page: Browser, tmp_path: Path) -> None:
+    update = make_update(1, [(0, "candidate", -1, -1)])
+    campaigns = convert_events([NodeEvent((2000 + index) * 1_000_000, "campaign") for index in range(1000)], 1, 0)
+    open_recording(page, tmp_path, replace(update, event_history=[*make_events(1, [(1000, 3, "refused")]), *campaigns]))
+    assert read_events(page) == ["Node 3 is down.", "Node 1 starts a pre-vote."]
+
+
+def test_node_of_the_previous_release_hides_no_crash_and_blames_no_peer(page: Browser, tmp_path: Path) -> None:
+    reports = [("fault", "down"), ("recovery", "reachable")] * 2 + [("fault", "unresponsive")]
+    events = [
+        RecordedEvent(1_000_000 * second, 2, kind, f"Node 2 is {status}.", status)
+        for second, (kind, status) in enumerate(reports, 1)
+    ]
+    update = make_update(1, [(0, "leader", 1, 1001)], views=[])
+    open_recording(page, tmp_path, replace(update, event_history=events))
+    assert read_events(page, ".fault") == ["Node 2 is down."] * 2
+    assert "Node 1 is too old to report links" in read_headline(page, 8000)
 
 
 @pytest.mark.parametrize(("waiting", "ending"), [([], "are up."), (["ab12"], "One client waits, 7000 ms so far.")])
