@@ -63,12 +63,27 @@ def record_cluster(directory: Path, workload: str, *faults: Callable[[LocalClust
                     log.catch_up()
         log.catch_up()
     (history / "requests.json").write_text(json.dumps(log.requests))
-    # Every put has a unique value. The validator would overlook a repeated transaction whose comparison fails.
-    counts = Counter(map(json.dumps, log.requests))
-    assert not [request for request, count in counts.items() if count > 1 and "put-operation" in request], (
-        "applied twice"
-    )
+    assert not find_repeated_puts(history), "applied twice"
     return history
+
+
+def find_repeated_puts(history: Path) -> Counter[tuple[str, str]]:
+    """Return the puts that the log has more often than the clients sent them.
+
+    The validator would overlook a repeated transaction whose comparison fails. Nearly every put has a unique value, but
+    the Kubernetes compactor sends the same transaction again after an error.
+    """
+
+    def count_puts(requests: list[Json]) -> Counter[tuple[str, str]]:
+        return Counter(
+            (operation["Put"]["Key"], json.dumps(operation["Put"]["Value"]))
+            for request in requests
+            for branch in ("OperationsOnSuccess", "OperationsOnFailure")
+            for operation in (request.get("Txn") or {}).get(branch) or ()
+            if operation["Type"] == "put-operation"
+        )
+
+    return count_puts(json.loads((history / "requests.json").read_text())) - count_puts(Reports(history).requests)
 
 
 def validate(history: Path, *etcd_data_dirs: Path) -> object:
@@ -87,6 +102,7 @@ class Reports:
             for path in history.glob("client-*/*.json")
         }
         records = [record for records in self._files.values() for record in records]
+        self.requests = [record["Input"] for record in records if "Input" in record]
         reads = sorted((r for r in records if r.get("Output", {}).get("Range")), key=lambda read: read["Call"])
         self.current_reads = [r["Output"] for r in reads if r["Input"]["Range"]["Revision"] == 0]
         self.past_reads = [r["Output"] for r in reads if 0 < r["Input"]["Range"]["Revision"] < r["Output"]["Revision"]]
