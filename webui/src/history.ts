@@ -6,8 +6,13 @@
 import { listEvents, type ReportedEvent } from "./reported_events";
 import { isUnavailable, lastIndexAt, type Event, type Recording, type RecordingSegment, type State } from "./recording";
 
-/** What the page learns from a poll that brings no data. Only the owner of the process can answer "down". */
-export type Silence = "down" | "paused" | "starting" | "unknown";
+/**
+ * What the page learns from a poll that brings no data.
+ *
+ * "paused" stands for any node that does not answer in time. Only the owner of a process can say that it is "down", or
+ * that it was "suspended" before it started to listen.
+ */
+export type Silence = "down" | "suspended" | "paused" | "starting" | "unknown";
 
 /** A node's own account of its role, or else the `Silence` that the page met. */
 interface Report extends State {
@@ -180,7 +185,8 @@ export class ClusterHistory {
     for (const [node, known] of this.nodes) {
       let report = known.reports[lastIndexAt(known.reports, t)] ?? NO_REPORT;
       // A paused node's segments say that nothing changed. Only its event of resuming shows that it was not running.
-      if (absenceOf(node) === "paused") report = { ...NO_REPORT, role: "paused", isOwn: true };
+      if (absenceOf(node) === "paused" || report.role === "suspended")
+        report = { ...NO_REPORT, role: "paused", isOwn: true };
       reports.set(node, report);
       const view = known.views[lastIndexAt(known.views, t)];
       if (view && report.isOwn && !isUnavailable(report.role)) witnesses.set(node, { ...report, ...view });

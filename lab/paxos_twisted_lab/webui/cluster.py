@@ -42,6 +42,9 @@ ACTIONS: Final = {KILL: RUNNING, PAUSE: RUNNING, RESTART: EXITED, RESUME: PAUSED
 BUSY: Final = "busy"
 """The fault state of a node on which an action is in progress."""
 
+SILENCES: Final = {EXITED: "down", RUNNING: "starting", PAUSED: "suspended"}
+"""Why a node refuses connections, by the state of its process. See `Silence` in history.ts."""
+
 POLL_TIMEOUT_S: Final = 5.0
 """The timeout for polling a node, which may be paused."""
 
@@ -146,8 +149,10 @@ class _ClusterSession:
                 update = msgspec.Raw(body)
         except TimeoutError:
             return  # The browser has its own timeout.
-        except ConnectError, ConnectionLost, ResponseFailed:
-            update = "down" if self._backend.cluster.state(node) == EXITED else "unknown"
+        except ConnectError:
+            update = SILENCES[self._backend.cluster.state(node)]
+        except ConnectionLost, ResponseFailed:
+            pass
         self._send({"id": request_id, "update": update})
 
     async def _perform(self, action: str, node: NodeId) -> None:
