@@ -44,6 +44,7 @@ export function drawLog(ctx: CanvasRenderingContext2D, recording: Recording, t: 
       ctx.fillText(`${slot}`, x, 11);
     }
     nodes.forEach((node, row) => {
+      if (recording.lacksProgress(node, t)) return; // Its messages show votes, but not which slots it had decided.
       const y = 20 + row * rows + (rows - size) / 2,
         state = states[row]!,
         rnd = state.role === "fenced" ? -1 : (recording.votesFor(node, slot, t).next().value?.rnd ?? -1);
@@ -73,6 +74,11 @@ export function drawLog(ctx: CanvasRenderingContext2D, recording: Recording, t: 
   }
   ctx.restore();
   drawNodeNames(ctx, recording, t, rows);
+  ctx.fillStyle = colors.mutedText;
+  ctx.font = `400 12px ${FONT}`;
+  nodes.forEach((node, row) => {
+    if (recording.lacksProgress(node, t)) ctx.fillText("no data", left, 20 + row * rows + rows / 2);
+  });
 }
 
 /** Label rows of the given height with their nodes, in red for a node that is down. */

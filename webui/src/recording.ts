@@ -430,6 +430,11 @@ export class Recording {
     );
   }
 
+  /** Return whether a real node has reported nothing up to time t, as when it died before the page was opened. */
+  lacksProgress(node: number, t: number): boolean {
+    return !!this.data.live && lastIndexAt(this.progress.get(node)!, t) < 0;
+  }
+
   adu(node: number, t: number): number {
     const progress = this.progress.get(node)!;
     return progress[lastIndexAt(progress, t)]?.adu ?? -1;

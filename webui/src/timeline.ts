@@ -7,6 +7,19 @@ const FONT = "'Inter Variable', system-ui, sans-serif";
 
 let cached: { recording: Recording; w: number; counts: number[] } | null = null; // Saved recordings never change, so cache their histogram.
 
+/** Label a leader's time without data, which would otherwise look like a time without replies. */
+function labelMissingReplies(ctx: CanvasRenderingContext2D, node: number, from: number, to: number, y: number): void {
+  ctx.font = `400 12px ${FONT}`;
+  const text = [`No data on the replies of node ${node}`, "No data"].find(
+    (label) => ctx.measureText(label).width < to - from,
+  );
+  if (!text) return;
+  ctx.fillStyle = palette().mutedText;
+  ctx.textAlign = "center";
+  ctx.textBaseline = "bottom";
+  ctx.fillText(text, (from + to) / 2, y);
+}
+
 export function drawTimeline(
   ctx: CanvasRenderingContext2D,
   recording: Recording,
@@ -50,6 +63,7 @@ export function drawTimeline(
         if (recording.state(node, position).role === "leader") {
           ctx.fillStyle = colors.nodes[node]!;
           ctx.fillRect(x(position), base + 5, Math.max(1, x(next) - x(position)), 5);
+          if (recording.lacksProgress(node, next - 1)) labelMissingReplies(ctx, node, x(position), x(next), base);
         }
         position = next;
       }

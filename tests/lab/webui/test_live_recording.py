@@ -172,6 +172,23 @@ def test_node_does_not_vouch_for_peers_that_it_has_never_reached(page: Browser, 
     assert read_headline(page, 500) == "No leader is known. There is no data for nodes 1 and 3."
 
 
+def test_log_and_replies_of_a_node_without_data_are_shown_as_unknown(page: Browser, tmp_path: Path) -> None:
+    open_recording(
+        page, tmp_path, *(make_update(node, [(0, "follower", 3, 1003)], decided=[(0, -1)]) for node in (1, 2))
+    )
+    page.run(
+        "window.drawn = new Set(); "
+        "CanvasRenderingContext2D.prototype.fillText = function (text) {"
+        " drawn.add(`${this.canvas.className}: ${text}`) }"
+    )
+    page.run("page.seek(3000)")
+    page.wait("drawn.has('log: node 3') && drawn.has('topology: 3')")
+    assert sorted(text for text in page.run("[...drawn]") if "no data" in text.lower()) == [
+        "line: No data on the replies of node 3",
+        "log: no data",
+    ]
+
+
 def test_repeated_pre_votes_do_not_evict_a_crash(page: Browser, tmp_path: Path) -> None:
     update = make_update(1, [(0, "candidate", -1, -1)])
     campaigns = convert_events([NodeEvent((2000 + index) * 1_000_000, "campaign") for index in range(1000)], 1, 0)
