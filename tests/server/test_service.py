@@ -257,11 +257,24 @@ def test_flight_recorder_drops_abandoned_calls(cluster: InProcessCluster) -> Non
     client.deposit(1)
     client.read_result()
     assert recorder is not None
-    recorder.on_calls_submitted(
-        [Command(ClientId(7), -1, seq, seq, None) for seq in range(2, 5000)]
-    )  # These never complete.
-    assert len(recorder.take_segment().waiting) == 1
+    recorder.on_calls_submitted([Command(ClientId(7), -1, seq, seq, None) for seq in range(2, 5000)])
+    assert list(recorder._pending_calls) == [7]
+    assert recorder.take_segment().waiting == [], "the node owes no reply to calls that never reached it"
     client.deposit(5000)
+    client.read_result()
+    assert not recorder._pending_calls
+
+
+def test_flight_recorder_lists_a_client_that_awaits_a_reply(cluster: InProcessCluster) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
+    leader = cluster.leader
+    client = RawClient(cluster, leader)
+    recorder = cluster.nodes[leader].monitor.live_ui.recorder
+    assert isinstance(client.read_reply(), ClientWelcome)
+    assert recorder is not None
+    client.deposit(1)
+    cluster.pump(lambda: len(recorder.take_segment().waiting) == 1)
     client.read_result()
     assert recorder.take_segment().waiting == []
 
