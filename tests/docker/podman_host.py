@@ -151,10 +151,11 @@ def import_images(host: PodmanHost, python_image: str, prometheus_image: str, et
     subprocess.run([*build, os.uname().machine, archive], check=True)
     (extra / "usr/local").mkdir(parents=True)
     subprocess.run(["tar", "-xf", archive, "--strip-components=1", "-C", extra / "usr/local"], check=True)
-    unused = "./usr/share/{doc,locale,man},./var/cache,./var/lib/apt,./dev/*"
+    # Podman refuses an archive that lists a directory twice, so Debian's empty /usr/local is left out.
+    unused = "./usr/share/{doc,locale,man},./usr/local,./var/cache,./var/lib/apt,./dev/*"
     host.run(
-        f"tar -cf ../base.tar --exclude={{{unused}}} -C {debian} . -C {extra} ./etc/pip.conf ./usr/local"
-        " && chmod a+r ../base.tar",
+        f"tar -cf ../base.tar --exclude={{{unused}}} -C {debian} ."
+        f" && tar -rf ../base.tar -C {extra} ./etc/pip.conf ./usr/local && chmod a+r ../base.tar",
         uid=0,
     )
     shutil.rmtree(extra / "usr")  # The builds below would copy it as part of their context.
