@@ -11,7 +11,7 @@ ALPHA_MAX: Final = 65_536
 """Maximum number of in-flight slots above `adu`."""
 
 LOG_SCALE_MAX: Final = 8
-"""Maximum factor by which a large state extends the snapshot interval. It bounds the log's memory and replay time."""
+"""Maximum factor by which a large state extends the snapshot interval. It bounds the log's memory."""
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,8 +53,19 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
 
     The resulting write rate is less than half the rate that `min_transfer_bytes` requires of that node.
     """
-    apply_cost_per_turn: int = 512
-    """Maximum cost applied per reactor turn (about 5 ms), so that heartbeats and other I/O are not starved."""
+    turn_budget_s: float = 0.005
+    """Time after which a reactor turn applies no further command, so that heartbeats and other I/O are not starved."""
+    batch_cost: int = 512
+    """Maximum total cost of the operations that are executed before their replies are encoded.
+
+    The clock cannot replace this limit: reading a large value takes no time, but encoding hundreds of them does.
+    """
+    replay_budget_s: float = 4.0
+    """Time spent applying commands after which a snapshot is due, because a restart would have to repeat that work.
+
+    With the commands that are applied while the snapshot is written, a replay stays below ten seconds. See
+    `SnapshotWriter.is_replay_too_long` for a large state.
+    """
     writes_queued_bytes: int = 128 * 1024 * 1024
     """Maximum size of the disk write queue. The node stops voting and proposing before it is reached."""
     log_retention_bytes: int = 64 * 1024 * 1024
@@ -364,7 +375,7 @@ MEMORY_BASE_MIB: Final = 512
 """Memory that does not depend on the quota: the interpreter, the retained log, queues and connections."""
 
 DUE_OPERATIONS_MAX: Final = 256
-"""Maximum number of due operations proposed at once. The rest follow 100 ms later."""
+"""Maximum number of due operations proposed at once. The rest follow as soon as those are applied."""
 
 IDEMPOTENCY_KEY_CHARACTERS_MAX: Final = 255
 """Maximum length of an idempotency key."""
@@ -419,7 +430,7 @@ SNAPSHOT_INTERVAL_SLOTS_MIN: Final = 100
 """Minimum snapshot interval in slots. Below it, snapshots would dominate the node's work."""
 
 SNAPSHOT_INTERVAL_SLOTS_MAX: Final = 10_000_000
-"""Maximum snapshot interval in slots, which limits log replay after a restart to seconds."""
+"""Maximum snapshot interval in slots."""
 
 SESSION_TTL_SLOTS_MAX: Final = 10**15
 """Largest configurable session TTL in slots. In practice it disables expiry."""
@@ -476,7 +487,7 @@ APPLIED_LOG_BYTES_MAX: Final = 64 * 1024 * 1024
 assert NATIVE_COMMAND_BYTES_MAX < CLIENT_FRAME_BYTES_MAX
 assert COMMAND_BYTES_MAX + 2 * LIMITS.chunk_bytes < SNAPSHOT_CHUNK_BYTES_MAX < COMMIT_BYTES_MAX
 assert HANDSHAKE_BYTES_MAX < REPLY_FRAME_BYTES_MAX < CLIENT_BUFFER_BYTES_MAX - CLIENT_READ_REPLY_BYTES_MAX
-assert LIMITS.apply_cost_per_turn < LIMITS.inflight_cost
+assert LIMITS.batch_cost < LIMITS.inflight_cost
 assert NATIVE_COMMAND_BYTES_MAX <= LIMITS.run_bytes <= COMMAND_BYTES_MAX < LIMITS.window_bytes < PROPOSED_BYTES_MAX
 assert LIMITS.window_bytes + COMMAND_BYTES_MAX < LIMITS.unapplied_bytes
 # A Promise lists unapplied votes and recent decisions, and each part can exceed its limit by one run. So can a vote

@@ -1,7 +1,8 @@
-"""Queue of decided commands, applied in batches of bounded cost to keep reactor turns short.
+"""Queue of decided commands, applied for a limited time in each reactor turn.
 
 A run can contain thousands of commands that take a millisecond each, and a restart can replay thousands of runs.
-Deferring them is safe because the state depends only on their order.
+Deferring them is safe because the state depends only on their order: the clock decides when a command is applied, and
+never what it does.
 """
 
 from collections import deque
@@ -19,6 +20,9 @@ from paxos_twisted.statemachine.state_machine import get_cost_function
 
 Commands = Sequence[Command[Any] | None]
 
+AppliedBatch = tuple[Slot, Commands, Sequence[Any], float]
+"""The first slot, the commands and their results, and the seconds that it took to decode and apply them."""
+
 
 class ApplyQueue:
     """Decided but unapplied runs, in slot order and without gaps.
@@ -26,7 +30,7 @@ class ApplyQueue:
     Args:
         state: The state machine to apply them to.
         limits: Resource limits.
-        clock: Returns monotonic time in seconds.
+        clock: Returns the time in seconds by which work is budgeted.
         metrics: Receives the time taken to apply each batch.
         on_run_applied: Receives each run that has been applied completely, and the checksum of its effects.
     """
@@ -39,8 +43,8 @@ class ApplyQueue:
         metrics: LatencyRecorder | None = None,
         on_run_applied: Callable[[DecidedRun, int], None] = lambda run, checksum: None,
     ) -> None:
-        self.remaining_budget = 0
-        """Cost that may still be applied in this reactor turn."""
+        self.remaining_s = 0.0
+        """Time for which commands may still be applied in this reactor turn."""
         self.command_count = 0
         """Number of queued commands."""
         self.size_bytes = 0
@@ -56,7 +60,7 @@ class ApplyQueue:
         self._on_run_applied = on_run_applied
         self._checksum_before_run = 0
         self._runs: deque[tuple[DecidedRun, Commands | None]] = deque()
-        self._remainder: tuple[Slot, Commands] | None = None  # Remainder of a partially dequeued run.
+        self._remainder: tuple[Slot, Commands] | None = None  # The unapplied part of the first run, once it is decoded.
         self._callbacks: deque[tuple[int, Callable[[], None]]] = deque()  # (dequeued count, callback)
         self._dequeued_count = 0
         self._backlog_bytes = 0  # The remainder of what was queued while a snapshot was being loaded.
@@ -75,92 +79,86 @@ class ApplyQueue:
             self._backlog_bytes = self.size_bytes
 
     def begin_turn(self) -> None:
-        """Renew the cost budget."""
-        self.remaining_budget = self._limits.apply_cost_per_turn
+        """Renew the time budget."""
+        self.remaining_s = self._limits.turn_budget_s
 
-    def apply(self) -> Iterator[tuple[Slot, Commands, Sequence[Any]]]:
+    def apply(self) -> Iterator[AppliedBatch]:
         """Apply commands until the budget is spent and the queue is within its memory limit [rule 74].
 
         Commands after a reconfiguration are discarded, and their clients retry them. Nothing is applied while a
         snapshot is being loaded. The caller must exhaust the iterator.
 
         Yields:
-            The first slot, the commands and the results of each batch, before the next batch is applied.
+            Each batch, before the next one is applied. The time that the caller spends on it counts against the budget.
 
         Raises:
             UnsupportedCommandError: This version cannot decode a decided command.
         """
         state = self._state
-        limits = self._limits
-        metrics = self._metrics
+        clock = self._clock
         if state.is_discarded:
             return
         # The backlog of a load can exceed the limit. It only must not grow: applying the excess at once would block
         # the reactor.
         bytes_max = max(self.bytes_max, self._backlog_bytes)
+        start_s = clock()
+        deadline_s = start_s + self.remaining_s
+
+        def is_out_of_time() -> bool:
+            return clock() >= deadline_s
+
         # A pipelining leader can decide slots after a reconfiguration, and only some nodes learn of them before they
         # leave the epoch. If those nodes applied them, the members would start the next epoch with different states,
         # and a write could be acknowledged that the others never see [rule 32].
         while self.command_count and state.reconfiguration is None:
-            budget = self.remaining_budget
-            is_over_limit = self.size_bytes > bytes_max
-            if budget <= 0 and not is_over_limit:
+            if self.remaining_s <= 0 and self.size_bytes <= bytes_max:
                 return
-            start = self._clock()
             run = self._runs[0][0]
-            slot, commands, cost = self._dequeue(
-                max(budget, 1), may_exceed_budget=is_over_limit or budget == limits.apply_cost_per_turn
-            )
-            if not commands:
-                return
-            extra_cost = state.extra_cost
+            slot, commands = self._select_batch()
             if slot == run.slot:
                 self._checksum_before_run = state.checksum
-            results = state.apply(slot, commands)
+            results = state.apply(slot, commands, is_out_of_time)
+            self._dequeue(len(results))
             if state.applied == run.slot + run.count - 1:
                 self._on_run_applied(run, state.checksum - self._checksum_before_run)
-            self.remaining_budget -= cost + state.extra_cost - extra_cost
-            if metrics is not None:
-                metrics.on_apply(self._clock() - start)
-            yield slot, commands[: len(results)], results
-            if self._state.reconfiguration is None:
+            seconds = clock() - start_s
+            if self._metrics is not None:
+                self._metrics.on_apply(seconds)
+            yield slot, commands[: len(results)], results, seconds
+            if state.reconfiguration is None:
                 self._run_callbacks()
+            start_s = clock()
+            self.remaining_s = deadline_s - start_s
         if state.reconfiguration is not None:
             self.clear()
 
-    def _dequeue(self, max_cost: int, *, may_exceed_budget: bool) -> tuple[Slot, Commands, int]:
-        """Dequeue commands from the first run, up to a total cost of `max_cost`.
-
-        Args:
-            max_cost: The remaining budget.
-            may_exceed_budget: Whether to return the first command even if it alone exceeds `max_cost`. Otherwise it
-                stays queued, so that earlier replies are sent first.
-
-        Returns:
-            The first slot, the commands and their total cost.
-        """
+    def _select_batch(self) -> tuple[Slot, Commands]:
+        """Return the next slot, and the commands from there on that may be applied together."""
         if self._remainder is None:
             run, decoded = self._runs[0]
-            slot = run.slot
-            commands = self._state.decode_run(slot, run.count, run.body) if decoded is None else decoded
-        else:
-            slot, commands = self._remainder
-        count, cost = self._fit_prefix(commands, max_cost, may_exceed_budget)
+            commands = self._state.decode_run(run.slot, run.count, run.body) if decoded is None else decoded
+            self._remainder = run.slot, commands
+        slot, commands = self._remainder
+        count = self._count_affordable(commands)
         if self._callbacks:
             # End the batch where the next callback is due. A snapshot, for example, is paired with the engine state
             # from the time of its request. If it also included later commands, an EPaxos node that restarted from it
             # would execute them a second time.
             count = min(count, self._callbacks[0][0] - self._dequeued_count)
+        return slot, commands[:count]
+
+    def _dequeue(self, count: int) -> None:
+        """Remove the first `count` commands of the selected batch."""
+        assert self._remainder is not None
+        slot, commands = self._remainder
         if count == len(commands):
             self._remainder = None
             self.size_bytes -= len(self._runs.popleft()[0].body)
             self._backlog_bytes = min(self._backlog_bytes, self.size_bytes)
         else:
             self._remainder = Slot(slot + count), commands[count:]
-            commands = commands[:count]
         self.command_count -= count
         self._dequeued_count += count
-        return slot, commands, cost
 
     def call_when_applied(self, callback: Callable[[], None]) -> None:
         """Call `callback` after the currently queued commands are applied, and before any later command."""
@@ -184,21 +182,20 @@ class ApplyQueue:
         self.size_bytes = 0
         self._backlog_bytes = 0
 
-    def _fit_prefix(self, commands: Commands, max_cost: int, may_exceed_budget: bool) -> tuple[int, int]:
-        """Return the length and cost of the longest prefix that may be applied now."""
+    def _count_affordable(self, commands: Commands) -> int:
+        """Return the length of the longest prefix within `Limits.batch_cost`, but at least 1."""
+        max_cost = self._limits.batch_cost
         cost_function = self._cost_function
-        if cost_function is None and len(commands) <= max_cost:
-            return len(commands), len(commands)
+        if cost_function is None or len(commands) == 1:
+            return min(len(commands), max_cost)
         total = 0
         is_variable = self._has_variable_cost
         for count, command in enumerate(commands):
             if command is None or command.op is None:
-                cost = 0
-            else:
-                cost = 1 if cost_function is None else cost_function(command.op)
-            if cost and total + cost > max_cost and not (may_exceed_budget and total == 0):
-                return count, total
-            total += cost
-            if is_variable is not None and isinstance(command, Command) and is_variable(command.op):
-                return count + 1, total
-        return len(commands), total
+                continue
+            total += cost_function(command.op)
+            if count and total > max_cost:
+                return count
+            if is_variable is not None and is_variable(command.op):
+                return count + 1
+        return len(commands)

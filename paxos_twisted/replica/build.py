@@ -55,6 +55,7 @@ def build_replica(
     limits = config.limits
     engine = recovered.engine
     clock = io.clock
+    work_clock = io.work_clock or clock
     time = io.time
     is_ordered = recovered.partial_order_engine is None
     cluster_clock = None if time is None else time.cluster_clock
@@ -75,7 +76,7 @@ def build_replica(
         on_joined=state.enter_incarnation,
     )
     tail = LogTail(engine.adu, join_guard, state)
-    apply_queue = ApplyQueue(state, limits, clock, observers.metrics, tail.on_applied)
+    apply_queue = ApplyQueue(state, limits, work_clock, observers.metrics, tail.on_applied)
     verifier = ReplayVerifier(recovered, state, apply_queue, partial(_stop, io.host))
     recorder = ChecksumRecorder(recovered, state, apply_queue)
     writes.take_checksum = recorder.take_record
@@ -90,7 +91,7 @@ def build_replica(
         apply_queue,
         store=store,
         writer=SnapshotWriter(
-            config, engine, state, store=store, writes=writes, clock=clock, metrics=observers.metrics
+            config, engine, state, store=store, writes=writes, clock=work_clock, metrics=observers.metrics
         ),
         sender=SnapshotSender(node, store, io.disk, join_guard),
         receiver=SnapshotReceiver(
@@ -124,6 +125,7 @@ def build_replica(
         state=state,
         network=join_guard,
         clock=io.boot_clock_ms or (lambda: int(clock() * 1000)),
+        work_clock=work_clock,
         wall_time_ms=(lambda: 0) if cluster_clock is None else cluster_clock,
         knows_time=lambda: time is None or not time.uses_time or time.cluster_clock.is_ready_for_queries,
         read_status=status_reader.read,

@@ -413,7 +413,9 @@ class Driver:
     @property
     def is_busy(self) -> bool:
         """Whether replies are delayed by load."""
-        return self._flow_control.is_busy(self._sample_load())
+        # Commands stay queued between turns only if they are slower than the admission budget assumes.
+        has_backlog = self.apply_queue.command_count > 0 and self.accepts_commands
+        return has_backlog or self._flow_control.is_busy(self._sample_load())
 
     @property
     def is_transferring(self) -> bool:
@@ -640,7 +642,7 @@ class Driver:
         # Once a reconfiguration is applied, the next epoch can acknowledge writes that never reach this log. The old
         # members would still confirm their leader, and the read would miss those writes [rule 40].
         if self.access.permits(Outlet.READ) and self._state.reconfiguration is None:
-            self.reads.flush(max(self.apply_queue.remaining_budget, self.limits.apply_cost_per_turn // 4))
+            self.reads.flush(max(self.apply_queue.remaining_s, self.limits.turn_budget_s / 4))
         elif self._state.is_discarded:  # Another node can answer sooner. Subscriptions continue after the load.
             self.reads.abort_pending()
         elif self.access.status is StateStatus.LOST:  # Unlike a replay, this may last indefinitely.
@@ -711,7 +713,10 @@ class Driver:
         """Apply decided commands and deliver their results. A failing observer does not prevent the replies."""
         reconfiguration = None
         try:
-            for slot, commands, results in self.apply_queue.apply():
+            for slot, commands, results, seconds in self.apply_queue.apply():
+                self.snapshots.writer.replay_s += seconds
+                if self.proposal_queue.has_deadlines:
+                    self.proposal_queue.on_applied(commands, seconds)
                 self._report_failures()
                 for hook in self.applied_hooks:
                     self.call_guarded("log", hook, slot, commands)
@@ -723,6 +728,8 @@ class Driver:
                     self.forwarder.on_applied(commands)
                 self._clients.send_results(commands, results)
                 reconfiguration = self._state.reconfiguration
+                if self.apply_queue.command_count:  # These replies need not wait for the next batch, which may be slow.
+                    self.host.flush_io(is_write_awaited=False)
         except UnsupportedCommandError as error:  # Skipping it would make this state differ from the other nodes'.
             self.host.stop(str(error))
             raise

@@ -198,6 +198,8 @@ class ReplicaIO(msgspec.Struct, frozen=True):
     """Returns the reason the network does not allow a new cluster to bootstrap yet, or "" if it does."""
     bytes_received: Callable[[NodeId], int] = lambda _: 0
     """Returns the total bytes received from a peer, including incomplete messages."""
+    work_clock: Callable[[], float] | None = None
+    """Returns the time in seconds by which work is budgeted, if `clock` stands still during a turn."""
     boot_clock_ms: Callable[[], int] | None = None
     """Returns monotonic time in milliseconds including suspends, if `clock` stops while the host is suspended."""
     enqueue_forwarded: Callable[[ForwardedRun], None] = lambda _: None

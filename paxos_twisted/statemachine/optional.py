@@ -154,13 +154,14 @@ class Metered(StateMachine):
     """A state machine whose operations have costs that depend on the state."""
 
     extra_cost: int = 0
-    """A local running total, to which `apply` adds work that `cost` cannot predict because it depends on the state.
+    """A local running total, to which `apply` adds the part of a result's cost that `cost` cannot predict.
 
-    The node defers further operations to the next reactor turn once this has used up the turn's budget.
+    The node measures the time that `apply` takes, but sees the time for encoding only after a batch. It therefore ends
+    a batch of reads once this has grown by `Limits.batch_cost`.
     """
 
     def has_variable_cost(self, op: Any) -> bool:
-        """Return whether `op` can add so much to `extra_cost` that the node must check it before the next command.
+        """Return whether the result of `op` can be so large that it must be encoded before the next command.
 
         This is used only if `cost` is overridden.
 
@@ -204,8 +205,9 @@ class HasDeadlines(StateMachine):
     def due_operations(self, now_ms: int) -> Sequence[Any]:
         """Return the operations whose deadline has passed, for the node to propose.
 
-        This is called at most every 100 ms and sees only the applied state. An operation may be proposed repeatedly or
-        by several nodes, so it must be idempotent.
+        This is called every 100 ms, and sees only the applied state. If it returns more operations than the node
+        proposes at once, it is called again as soon as those are applied. An operation may be proposed repeatedly or by
+        several nodes, so it must be idempotent.
 
         Args:
             now_ms: The cluster time in Unix milliseconds.

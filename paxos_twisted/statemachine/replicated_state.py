@@ -282,16 +282,22 @@ class ReplicatedState:
         if format_version is not None:
             self.application.format = format_version
 
-    def apply(self, slot: Slot, commands: Sequence[Command[Any] | InternalCommand | None]) -> list[Any]:
+    def apply(
+        self,
+        slot: Slot,
+        commands: Sequence[Command[Any] | InternalCommand | None],
+        is_out_of_time: Callable[[], bool] = lambda: False,
+    ) -> list[Any]:
         """Apply the commands of consecutive slots, up to a reconfiguration [rules 16, 32].
 
         Args:
             slot: The first slot, which must be `applied + 1`.
             commands: The decoded commands, with None for a no-op.
+            is_out_of_time: Returns whether the remaining commands must wait. The first one is always applied.
 
         Returns:
             One entry per command: the result or a `Rejection`. It is None for no-ops, internal commands and reads that
-            no local client awaits. The list ends early at a reconfiguration.
+            no local client awaits. The list ends early at a reconfiguration, and when the time is up.
         """
         assert slot == self.applied + 1, f"slot {slot} does not follow slot {self.applied}"
         assert not self.is_discarded
@@ -304,6 +310,8 @@ class ReplicatedState:
         maintenance_slot = slot + -slot % self.limits.shards if is_ordered else NO_SLOT
         results: list[Any] = []
         for command in commands:
+            if results and is_out_of_time():
+                break
             if slot == maintenance_slot:
                 self._run_maintenance(slot)
                 execute = self._select_executor()

@@ -1,4 +1,4 @@
-"""Tests that decided commands are applied exactly once, in order and in batches of bounded cost."""
+"""Tests that decided commands are applied exactly once, in order and within the budgets for time and cost."""
 
 from typing import Any
 
@@ -24,15 +24,16 @@ class VariableCostBank(Bank):
         return op.amount if op.kind == BALANCE else 1
 
 
-def make_queue(bank: Bank, max_cost: int = LIMITS.apply_cost_per_turn) -> tuple[ApplyQueue, ReplicatedState]:
+def make_queue(bank: Bank, **limits: Any) -> tuple[ApplyQueue, ReplicatedState]:
+    """Return a queue on whose clock each command takes a second, and its state."""
     state = ReplicatedState(bank, 10**6)
-    return ApplyQueue(state, Limits(apply_cost_per_turn=max_cost), lambda: 0.0), state
+    return ApplyQueue(state, Limits(**limits), lambda: state.commands_applied + state.noops), state
 
 
 def run_turn(queue: ApplyQueue) -> list[Any]:
     """Return the commands that the queue applies in one turn."""
     queue.begin_turn()
-    return [command for _, commands, _ in queue.apply() for command in commands]
+    return [command for _, commands, *_ in queue.apply() for command in commands]
 
 
 def encode_command(seq: int, cost: int) -> bytes:
@@ -42,8 +43,7 @@ def encode_command(seq: int, cost: int) -> bytes:
 
 def test_extended_log_of_large_state_is_applied_within_budget() -> None:
     body = b"".join(encode_command(seq, 1) for seq in range(1, 31))
-    state = ReplicatedState(Bank(), 10**6)
-    queue = ApplyQueue(state, Limits(apply_cost_per_turn=5, log_retention_bytes=len(body) // 2), lambda: 0.0)
+    queue, state = make_queue(Bank(), turn_budget_s=5, log_retention_bytes=len(body) // 2)
     queue.add(DecidedRun(Slot(0), 30, body), None)
     state.snapshot_bytes = 3 * LIMITS.large_snapshot_bytes
     assert len(run_turn(queue)) == 5
@@ -51,36 +51,38 @@ def test_extended_log_of_large_state_is_applied_within_budget() -> None:
     assert len(run_turn(queue)) == 25
 
 
-@given(st.lists(st.lists(st.integers(1, 40), min_size=1, max_size=20), max_size=8), st.integers(1, 60))
-def test_batch_exceeds_budget_only_as_single_command(runs: list[list[int]], max_cost: int) -> None:
-    queue, state = make_queue(VariableCostBank(), max_cost)
+@given(
+    st.lists(st.lists(st.integers(1, 40), min_size=1, max_size=20), max_size=8), st.integers(1, 60), st.integers(1, 30)
+)
+def test_time_bounds_a_turn_and_cost_bounds_a_batch(runs: list[list[int]], max_cost: int, budget_s: int) -> None:
+    queue, state = make_queue(VariableCostBank(), batch_cost=max_cost, turn_budget_s=budget_s)
     seq = 0
     for costs in runs:
         body = b"".join(encode_command(seq + offset, cost) for offset, cost in enumerate(costs, 1))
         queue.add(DecidedRun(Slot(seq), len(costs), body), None)
         seq += len(costs)
     assert queue.command_count == seq
-    while queue.command_count:
-        commands = run_turn(queue)  # The state also asserts that slots are contiguous.
-        cost = max_cost - queue.remaining_budget
-        assert cost == sum(command.op.amount for command in commands if command is not None)
-        assert cost <= max_cost or len(commands) == 1
+    while remaining := queue.command_count:
+        queue.begin_turn()
+        batches = [commands for _, commands, *_ in queue.apply()]  # The state asserts that slots are contiguous.
+        assert sum(map(len, batches)) == min(budget_s, remaining)
+        assert all(len(batch) == 1 or sum(command.op.amount for command in batch) <= max_cost for batch in batches)
     assert state.applied == seq - 1
     assert queue.size_bytes == 0
 
 
-def test_expensive_command_waits_for_next_turn() -> None:
-    queue, state = make_queue(VariableCostBank(), 10)
-    queue.add(DecidedRun(Slot(0), 1, encode_command(1, 1)), None)
-    queue.add(DecidedRun(Slot(1), 1, encode_command(2, 40)), None)
-    run_turn(queue)
-    assert state.applied == 0
-    run_turn(queue)
-    assert state.applied == 1
+def test_time_for_sending_the_results_counts_against_the_budget() -> None:
+    now_s = 0
+    queue = ApplyQueue(ReplicatedState(Bank(), 10**6), Limits(batch_cost=2), lambda: now_s)
+    queue.add(DecidedRun(Slot(0), 6, NOOP * 6), None)
+    queue.begin_turn()
+    for _ in queue.apply():
+        now_s += 1
+    assert queue.command_count == 4
 
 
 def test_callback_runs_before_later_commands_are_applied() -> None:
-    queue, state = make_queue(Bank(), 2)
+    queue, state = make_queue(Bank(), turn_budget_s=2)
     calls: list[Any] = []
     queue.call_when_applied(lambda: calls.append("immediately"))
     queue.add(DecidedRun(Slot(0), 3, NOOP * 3), None)

@@ -3,6 +3,7 @@
 import itertools
 import random
 from collections.abc import Callable, Sequence
+from itertools import count
 from typing import Any, cast
 from unittest.mock import Mock
 
@@ -39,12 +40,15 @@ from paxos_twisted.protocol.client import (
 from paxos_twisted.protocol.command import Command, UserChange
 from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.replica.build import build_replica
+from paxos_twisted.replica.clocks.cluster_clock import ClusterClock
+from paxos_twisted.replica.clocks.proposer_time import ProposerTimeSource
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.driver import THROTTLE_DURATION_MS, Driver
 from paxos_twisted.replica.interfaces import NO_OBSERVERS, ReplicaIO, ReplicaObservers
 from paxos_twisted.replica.requests import flow_control, proposal_queue
 from paxos_twisted.replica.status import RETRY_AFTER_MS
 from paxos_twisted.statemachine.failures import ApplicationFailed
+from paxos_twisted.statemachine.optional import has_deadlines
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, UnsupportedCommandError
 
 MEMBERS = (NodeId(1), NodeId(2), NodeId(3))
@@ -121,6 +125,8 @@ class InMemoryCluster:
         observers: ReplicaObservers = NO_OBSERVERS,
         *,
         is_ordered: bool = True,
+        make_application: Callable[[], Any] = Bank,
+        work_clock: Callable[[], float] | None = None,
         **settings: Any,
     ) -> None:
         self.messages: list[tuple[NodeId, NodeId, Any]] = []
@@ -131,6 +137,8 @@ class InMemoryCluster:
         self.suspended_ms = 0
         for node in MEMBERS:
             host = self.hosts[node] = FakeHost(self, node)
+            application = make_application()
+            cluster_clock = ClusterClock(lambda: self.now_ms, lambda: self.now_ms)
             self.drivers[node] = build_replica(
                 ReplicaConfig(
                     node=node,
@@ -143,13 +151,17 @@ class InMemoryCluster:
                     if is_ordered
                     else EPaxos(node, MEMBERS, EPaxosSettings(limits=limits), random.Random(node), application=Bank())
                 ),
-                ReplicatedState(Bank(), 10**6, is_ordered=is_ordered),
+                ReplicatedState(application, 10**6, is_ordered=is_ordered),
                 ReplicaIO(
                     host,
                     host,
                     host,
                     host,
                     lambda: self.now_ms / 1000,
+                    time=ProposerTimeSource(application, cluster_clock, random.Random(node))
+                    if has_deadlines(application)
+                    else None,
+                    work_clock=work_clock,
                     enqueue_forwarded=host.forwarded.append,
                     boot_clock_ms=lambda: self.now_ms + self.suspended_ms,
                 ),
@@ -271,7 +283,7 @@ def test_admission_stops_at_pending_bytes_limit(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_heartbeats_are_answered_while_applying_backlog() -> None:
-    cluster, leader, _ = start_cluster(Limits(apply_cost_per_turn=10))
+    cluster, leader, _ = start_cluster(Limits(turn_budget_s=10), work_clock=count().__next__)
     follower = cluster.drivers[next(node for node in MEMBERS if node != leader.node)]
     first, host = follower.state.applied + 1, cluster.hosts[follower.node]
     body = b"".join(make_command(seq)[0] for seq in range(1, 96))
@@ -670,7 +682,7 @@ def start_epaxos_node(limits: Limits = LIMITS) -> tuple[InMemoryCluster, Driver,
         ReplicaConfig(node=node, addresses={node: "host:1"}, snapshot_interval_slots=10**9, limits=limits),
         RecoveredState(engine=engine),
         ReplicatedState(bank, 10**6, is_ordered=False),
-        ReplicaIO(disk=host, network=host, clients=host, host=host),
+        ReplicaIO(disk=host, network=host, clients=host, host=host, work_clock=count().__next__),
     )
     cluster.drivers = {node: driver}
     cluster.messages.clear()
@@ -681,7 +693,7 @@ def start_epaxos_node(limits: Limits = LIMITS) -> tuple[InMemoryCluster, Driver,
 def test_snapshot_is_installed_only_after_executed_commands_are_answered() -> None:
     """A request that stayed pending would be redirected, as if it were not applied, when the epoch ends."""
     source_cluster, source, source_host = start_epaxos_node()
-    cluster, driver, host = start_epaxos_node(Limits(apply_cost_per_turn=1))
+    cluster, driver, host = start_epaxos_node(Limits(turn_budget_s=1))
     for seq in range(1, 21):
         source.on_requests(*make_run(seq))
         driver.on_requests(*make_run(seq))

@@ -20,7 +20,7 @@ from paxos_twisted_lab.simulator.checks.invariants import Violation
 from paxos_twisted_lab.simulator.faults.nemesis import FaultMix
 from paxos_twisted_lab.simulator.scenario import run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
-from paxos_twisted_lab.simulator.setup.reduced_limits import REDUCED_LIMITS, make_reduced_limits
+from paxos_twisted_lab.simulator.setup.reduced_limits import REDUCED_LIMITS, limit_turns, make_reduced_limits
 from paxos_twisted_lab.simulator.swarm import SMALL_FRAMES, RunPlan, RunResult, SimConfig, generate_lan_plan, run_seed
 from paxos_twisted_lab.simulator.tracing.trace import Trace
 
@@ -238,7 +238,7 @@ def make_mutant_plan(mutation: Mutant, seed: int) -> RunPlan:
         return msgspec.structs.replace(plan, profile=profile, mix=mix, fault_interval_ms=80)
     if mutation.stress == "quota":
         # New accounts exceed the quota between two measurements, and a restarted node replays them in larger groups.
-        limits = msgspec.structs.replace(plan.limits, state_quota_mib=0.001, apply_cost_per_turn=20, shards=64)
+        limits = msgspec.structs.replace(plan.limits, state_quota_mib=0.001, shards=64, **limit_turns(20))
         profile = msgspec.structs.replace(plan.profile, accounts=50, outstanding=4)
         return msgspec.structs.replace(plan, limits=limits, profile=profile, mix=FaultMix(kill=4.0))
     if mutation.stress == "crashes":

@@ -44,7 +44,12 @@ from paxos_twisted_lab.simulator.faults.majority import check_bare_majority
 from paxos_twisted_lab.simulator.faults.nemesis import CRASH_MIX, MAINTENANCE_MIX, FaultMix, Nemesis
 from paxos_twisted_lab.simulator.faults.pinned_clients import start_pinned_clients
 from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.setup.reduced_limits import SMALL_CONSTANTS, make_reduced_limits, override_constants
+from paxos_twisted_lab.simulator.setup.reduced_limits import (
+    SMALL_CONSTANTS,
+    limit_turns,
+    make_reduced_limits,
+    override_constants,
+)
 from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
 from paxos_twisted_lab.simulator.tracing.trace import Trace
 from paxos_twisted_lab.simulator.world.cluster import SimCluster
@@ -296,10 +301,11 @@ def generate_lan_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> 
     )
     rand_costs = make_rng(cluster_seed, "prices").random
     cost_limits = {
-        "apply_cost_per_turn": (1, 5, 20, 1024)[int(rand_costs() * 4)],
+        **limit_turns((1, 5, 20, 1024)[int(rand_costs() * 4)]),
         "inflight_cost": (20, 4096)[int(rand_costs() * 2)],
         "state_quota_mib": (0.0003, 0.001, 512, 512)[int(rand_costs() * 4)],
         "sessions_per_barrier": (3, 8192)[int(rand_costs() * 2)],
+        "replay_budget_s": (0.001, 4.0, 4.0, 4.0)[int(rand_costs() * 4)],
     }
     plan = msgspec.structs.replace(plan, limits=msgspec.structs.replace(plan.limits, **cost_limits))
     if make_rng(cluster_seed, "answers").random() < 0.25:

@@ -27,10 +27,8 @@ from paxos_twisted.apps.etcd.limits import (
     USER_LEASES_MAX,
 )
 from paxos_twisted.apps.etcd.operations import Expire
+from paxos_twisted.common.limits import DUE_OPERATIONS_MAX
 from paxos_twisted.statemachine.tables.table import Table
-
-TIMERS_PER_POLL_MAX: Final = 250
-"""Maximum number of timers that one poll expires or postpones."""
 
 LAST_ORPHANED: Final = 1
 """The key in the renewals table of the last renewal number before the latest recovery."""
@@ -135,7 +133,7 @@ class LeaseManager:
         now = self._clock()
         index = self.table.index
         expired = []
-        for _, lease_id in list(takewhile(lambda timer: timer[0] < now, index.queue.islice(0, TIMERS_PER_POLL_MAX))):
+        for _, lease_id in list(takewhile(lambda timer: timer[0] < now, index.queue.islice(0, DUE_OPERATIONS_MAX))):
             deadline = self._get_deadline(lease_id)
             if deadline < now:
                 expired.append(Expire(lease_id, self.table[lease_id].renewal))

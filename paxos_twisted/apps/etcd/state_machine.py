@@ -161,7 +161,7 @@ class Etcd(ChecksUsers, HasDeadlines, HasExactQuota, Metered, Recoverable, Trims
     def apply(self, op: EtcdOp, client: int) -> EtcdResult:
         store = self.store
         user_id = extract_user_id(client)
-        position, purge_cost = store.end_position, store.purge_cost
+        position = store.end_position
         executor = RequestExecutor(store, self.leases, user_id)
         try:
             result = self._execute(op, executor, user_id)
@@ -172,7 +172,7 @@ class Etcd(ChecksUsers, HasDeadlines, HasExactQuota, Metered, Recoverable, Trims
             if store.is_history_overflowing():
                 self._trim_history(store.end_position - position + 1, executor.written_bytes)
             store.commit()
-        self.extra_cost += executor.cost + store.purge_cost - purge_cost
+        self.extra_cost += executor.cost
         return result
 
     def _trim_history(self, count: int, written_bytes: int) -> None:
@@ -182,7 +182,7 @@ class Etcd(ChecksUsers, HasDeadlines, HasExactQuota, Metered, Recoverable, Trims
         max_changes = count + written_bytes // ENTRY_OVERHEAD_BYTES
         if store.start_position not in store.history:  # A tombstone is in the way of all later changes.
             store.purge(max_changes)
-        self.extra_cost += max(0, store.sweep(max_changes) - count)
+        store.sweep(max_changes)
 
     def _execute(self, op: EtcdOp, executor: RequestExecutor, user_id: int) -> EtcdResult:
         store = self.store
@@ -210,7 +210,7 @@ class Etcd(ChecksUsers, HasDeadlines, HasExactQuota, Metered, Recoverable, Trims
                 store.purge(PURGE_KEYS_MAX)
                 self._purge_count += 1
             case Sweep():
-                self.extra_cost += store.sweep(SWEEP_CHANGES_MAX)
+                store.sweep(SWEEP_CHANGES_MAX)
             case _:
                 return self._execute_lease_op(op, executor, user_id)
         store.commit()
@@ -251,11 +251,10 @@ class Etcd(ChecksUsers, HasDeadlines, HasExactQuota, Metered, Recoverable, Trims
             return
         keys = self.store.get_attached_keys(lease_id)
         has_permission = self._users.has_permission
-        self.extra_cost += self.store.count_stored_keys(lease_id) // 32
-        if keys and not has_permission(user_id, (format_permission(action, min(keys), max(keys) + b"\0"),)):
-            self.extra_cost += len(keys)
-            if not has_permission(user_id, (format_permission(action, key) for key in keys)):
-                raise RequestError(errors.PERMISSION_DENIED)
+        if not keys or has_permission(user_id, (format_permission(action, min(keys), max(keys) + b"\0"),)):
+            return
+        if not has_permission(user_id, (format_permission(action, key) for key in keys)):
+            raise RequestError(errors.PERMISSION_DENIED)
 
     def due_operations(self, now_ms: int) -> Sequence[Expire | Sweep | Purge]:
         """Return the expired leases, and the next sweeps and purges. The wall clock is ignored, because it can jump."""

@@ -145,8 +145,6 @@ class Store:
         self.keys.row_overhead_bytes = ENTRY_OVERHEAD_BYTES
         self._undo_log: list[UndoEntry] = []  # A replicated state substitutes its own.
         self.keys.undo_log = self.history.undo_log = self.tombstones.undo_log = self._undo_log
-        self.purge_cost = 0
-        """A local running total of the work of purging, in the units of `StateMachine.cost`."""
         self.on_freed: Callable[[Change], None] = lambda change: None
         """Local observer of each change that leaves the history."""
         self.load_counters()
@@ -302,12 +300,10 @@ class Store:
                 if budget <= 0:
                     break
             self._purge_span(tombstone, 0, count)
-        self.purge_cost += 2 * (max_keys - budget)
 
     def purge_attached_keys(self, lease: int) -> None:
         """Purge some of a lease's deleted keys, if it has any, to make room for others."""
         if self.tombstones.index.by_key:
-            self.purge_cost += self.count_stored_keys(lease) // 16
             for key in nsmallest(PURGED_KEYS_PER_SPLIT, filter(self.is_hidden, self.keys.index.by_lease[lease])):
                 self._uncover(key)
 

@@ -51,6 +51,13 @@ A small state fits entirely, so its snapshot takes only a few ticks even on a sl
 TURN_BUDGET_S = 0.003
 """Time per reactor turn after which no further chunk is serialized, which bounds client latency."""
 
+REPLAY_PER_SNAPSHOT_DURATION = 1.5
+"""Time spent applying commands, in multiples of a snapshot's duration, before which that time makes no snapshot due.
+
+A large state would otherwise be written continuously. While the next snapshot is written, the replay grows by at most
+one more duration.
+"""
+
 SPARE_SNAPSHOTS_MIN = 4
 """Free disk space, in multiples of the latest snapshot, below which the snapshot interval is not extended."""
 
@@ -153,6 +160,8 @@ class SnapshotWriter:
     ) -> None:
         self.log_bytes = 0
         """Size of the commands decided since the last snapshot started."""
+        self.replay_s = 0.0
+        """Time spent applying commands since the last snapshot started."""
         self.is_low_on_space = False
         """Whether the local disk is writable, but it or a majority of disks are nearly full."""
         self.is_starting = False
@@ -167,7 +176,9 @@ class SnapshotWriter:
         interval = config.snapshot_interval_slots
         self._interval_slots = interval
         # Stagger the nodes' first snapshots, so that a majority is not slowed down at the same time.
-        self._next_interval_slots = max(interval * (1 + config.node % 3) // 3, 1) if store.latest is None else interval
+        thirds = 1 + config.node % 3 if store.latest is None else 3
+        self._next_interval_slots = max(interval * thirds // 3, 1)
+        self._replay_max_s = config.limits.replay_budget_s * thirds / 3
         self._proposed_bytes = 0  # Size of the commands proposed locally since the last snapshot started.
         self._builder: SnapshotBuilder | None = None
         self._chunk_count = 0
@@ -249,6 +260,11 @@ class SnapshotWriter:
         """`log_bytes` without the extension for a large state, which is no reason to throttle clients."""
         return self.log_bytes - int((self._log_scale - 1) * (self._limits.log_retention_bytes // 2))
 
+    @property
+    def is_replay_too_long(self) -> bool:
+        """Whether a restart would spend too much time on the commands since the last snapshot, however few they are."""
+        return self.replay_s >= self._replay_max_s
+
     def is_due(self) -> bool:
         """Return whether a new snapshot should start."""
         if self._state.applied < self._store.min_slot or self._store.now_ms < self._store.not_before_ms:
@@ -264,6 +280,7 @@ class SnapshotWriter:
         slots = self._state.applied - (NO_SLOT if self._store.latest is None else self._store.latest.slot)
         return (
             self._store.is_requested
+            or self.is_replay_too_long
             or slots >= self._next_interval_slots * self._log_scale
             or self.unscaled_log_bytes >= self._limits.log_retention_bytes // 2
         )
@@ -274,6 +291,7 @@ class SnapshotWriter:
         self._next_interval_slots = self._interval_slots
         self._expected_bytes = self._store.latest_bytes + self.log_bytes
         self.log_bytes = 0
+        self.replay_s = 0.0
         self._proposed_bytes = 0
         self._builder = self._state.begin_snapshot()
         self._builder.set_engine_state(engine_state)
@@ -330,8 +348,10 @@ class SnapshotWriter:
 
     def _on_snapshot_durable(self, snapshot: SnapshotCompleteRecord, started_at: float) -> None:
         self._is_saving = False
+        seconds = self._clock() - started_at
+        self._replay_max_s = max(self._limits.replay_budget_s, REPLAY_PER_SNAPSHOT_DURATION * seconds)
         if self._metrics is not None:
-            self._metrics.on_snapshot(self._clock() - started_at)
+            self._metrics.on_snapshot(seconds)
         self._store.on_durable(snapshot)
         # This lets the engine compact its log. If the records were deleted before the snapshot is durable, a crash
         # would leave the disk with neither the new snapshot nor the commands since the old one [rule 28].
@@ -769,15 +789,24 @@ class SnapshotManager:
             if writer.is_in_progress:
                 writer.advance()
             elif writer.is_due() and not receiver.is_active and store.has_free_space(writer.next_snapshot_bytes):
-                writer.is_starting = True
-                engine = self._partial_order_engine
-                # EPaxos counts a command as executed once it has delivered it, but the command may still be in the
-                # apply queue. A snapshot that began now would list it as executed and lack its effect, so a node that
-                # loaded the snapshot would never apply it.
-                engine_state = b"" if engine is None else engine.snapshot_state()
-                self._apply_queue.call_when_applied(lambda: self._begin(engine_state))
+                self._start()
         receiver.on_tick(now_ms)
         self.sender.rebuild_if_unreadable(self._state)
+
+    def _start(self) -> None:
+        """Begin a snapshot, usually once the queued commands are applied, so that it covers the whole log."""
+        engine = self._partial_order_engine
+        if engine is None and self.writer.is_replay_too_long:
+            # The queued commands are probably slow too, and a restart would replay those that were applied meanwhile.
+            self._begin(b"")
+            self.writer.log_bytes = self._apply_queue.size_bytes
+            return
+        self.writer.is_starting = True
+        # EPaxos counts a command as executed once it has delivered it, but the command may still be in the apply queue.
+        # A snapshot that began now would list it as executed and lack its effect, so a node that loaded the snapshot
+        # would never apply it.
+        engine_state = b"" if engine is None else engine.snapshot_state()
+        self._apply_queue.call_when_applied(lambda: self._begin(engine_state))
 
     def _begin(self, engine_state: bytes) -> None:
         self.writer.is_starting = False
@@ -810,6 +839,7 @@ class SnapshotManager:
             return False
         # The snapshot includes the queued commands, which would otherwise be applied a second time.
         self._apply_queue.clear()
+        self.writer.replay_s = 0.0
         self.writer.is_starting = False
         return True
 

@@ -3,6 +3,7 @@
 Applications observe time only through the log, which keeps them deterministic.
 """
 
+from collections.abc import Sequence
 from random import Random
 from typing import Any, Final, NamedTuple
 
@@ -11,6 +12,7 @@ import msgspec
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command, add_time
 from paxos_twisted.replica.clocks.cluster_clock import ClusterClock
+from paxos_twisted.replica.clocks.due_pacer import DuePacer
 from paxos_twisted.statemachine.optional import HasDeadlines, Timestamped, has_deadlines
 from paxos_twisted.statemachine.state_machine import StateMachine
 
@@ -60,6 +62,7 @@ class ProposerTimeSource:
         self._seq = 0
         self._next_poll_ms = 0
         self._in_flight: dict[Any, _Attempt] = {}  # The operations that were proposed and are still due.
+        self._pacer = DuePacer()
 
     def stamp(self, raw: bytes, command: Command[Any]) -> Proposal:
         """Return a request with the current cluster time added. The cluster clock must be ready."""
@@ -90,7 +93,7 @@ class ProposerTimeSource:
             for op, attempt in in_flight.items()
             if now_ms - attempt.time_ms < DUE_RETRY_INTERVAL_MS or (pending_count and applied < attempt.expected_slot)
         }
-        to_propose = [op for op in ops if op not in waiting]
+        to_propose = self._pacer.select(ops, waiting)
         # The earlier attempt may have been rejected because its session had expired. In that session, every retry would
         # be rejected too, and the timer would never fire.
         is_retry = any(op in in_flight for op in to_propose)
@@ -99,6 +102,16 @@ class ProposerTimeSource:
         attempt = _Attempt(now_ms, applied + pending_count + len(to_propose))
         self._in_flight = in_flight | dict.fromkeys(to_propose, attempt)
         return [self._make_proposal(op) for op in to_propose]
+
+    def on_applied(self, commands: Sequence[Command[Any] | None], seconds: float) -> bool:
+        """Record that a batch took `seconds` to apply, and return whether `poll_due` should be called again now."""
+        if not self._pacer.has_unapplied:
+            return False
+        ops = [command.op for command in commands if command is not None and command.client == self._client]
+        if not ops or not self._pacer.on_applied(ops, seconds * len(ops) / len(commands)):
+            return False
+        self._next_poll_ms = 0
+        return True
 
     def _start_session(self, session_start: Slot) -> None:
         self._client = ClientId(self._rng.randint(1, CLIENT_ID_MAX))

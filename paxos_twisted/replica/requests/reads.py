@@ -102,6 +102,7 @@ class ReadCoordinator:
         network: Transport to peers.
         clock: Returns monotonic time in milliseconds. It must count a suspend, or a host that wakes up would serve its
             old state as fresh.
+        work_clock: Returns the time in seconds by which work is budgeted.
         wall_time_ms: Returns the cluster time, for applications that use timestamps.
         knows_time: Returns whether that time is known, or the application does not need it.
         read_status: Returns the status from which redirects are built.
@@ -117,6 +118,7 @@ class ReadCoordinator:
         state: ReplicatedState,
         network: Network,
         clock: Callable[[], int],
+        work_clock: Callable[[], float],
         wall_time_ms: Callable[[], int],
         knows_time: Callable[[], bool],
         read_status: Callable[[], ReplicaStatus],
@@ -133,6 +135,7 @@ class ReadCoordinator:
         self._state = state
         self._network = network
         self._clock = clock
+        self._work_clock = work_clock
         self._wall_time_ms = wall_time_ms
         self._knows_time = knows_time
         self._read_status = read_status
@@ -196,8 +199,8 @@ class ReadCoordinator:
         self._last_barrier_ms = self._clock()
         return partial(self._is_fresh_after, self._last_barrier_ms)
 
-    def flush(self, max_cost: int) -> int:
-        """Start the next request, execute ready reads up to about `max_cost`, and return their cost."""
+    def flush(self, budget_s: float) -> None:
+        """Start the next request, and execute ready reads for about `budget_s` seconds, but at least one."""
         if self._in_flight and self._engine.leader not in (self._in_flight[0].leader, NO_NODE):
             self._restart_requests()
         if (self._next_request.reads or self._next_request.peer_requests) and self._may_start_request():
@@ -214,10 +217,11 @@ class ReadCoordinator:
             # counted from now, a reply that was delayed for ten seconds would make a state that old look fresh.
             self._fresh_as_of_ms = max(request.sent_ms, self._fresh_as_of_ms or 0)
             ready += request.reads
-        cost = 0
-        while ready and cost < max_cost:
-            cost += self._execute(ready.popleft(), max_cost - cost)
-        return cost
+        if ready:
+            deadline_s = self._work_clock() + budget_s
+            self._execute(ready.popleft(), deadline_s)
+            while ready and self._work_clock() < deadline_s:
+                self._execute(ready.popleft(), deadline_s)
 
     def abort_pending(self) -> None:
         """Redirect all pending reads."""
@@ -248,16 +252,17 @@ class ReadCoordinator:
     def _is_fresh_after(self, time_ms: int) -> bool:
         return self._fresh_as_of_ms is not None and self._fresh_as_of_ms > time_ms
 
-    def _execute(self, batch: ReadBatch, max_extra_cost: int) -> int:
-        """Execute a batch and return its cost. If it proves too expensive, the rest goes to the back of the queue."""
+    def _execute(self, batch: ReadBatch, deadline_s: float) -> None:
+        """Execute a batch. If it proves slow or its results large, the rest goes to the back of the queue."""
         read = self._state.read
         wall_time_ms = self._wall_time_ms
         state = self._state
-        initial_cost = state.extra_cost
+        work_clock = self._work_clock
+        max_extra_cost = state.extra_cost + state.limits.batch_cost
         results = []
         for request in batch.reads:
             results.append(read(request.op, request.client, wall_time_ms))
-            if state.extra_cost - initial_cost >= max_extra_cost:
+            if work_clock() >= deadline_s or state.extra_cost >= max_extra_cost:
                 break
         self.reads_served += len(results)
         if len(results) < len(batch.reads):
@@ -265,7 +270,6 @@ class ReadCoordinator:
         else:
             self.pending_cost -= batch.cost
         batch.send_results(results)
-        return batch.cost + state.extra_cost - initial_cost
 
     def _may_start_request(self) -> bool:
         if not self._in_flight:

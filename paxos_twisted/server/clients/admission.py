@@ -260,7 +260,7 @@ class AdmissionController:
         """Move new frames to the fair queue, with an estimated cost."""
         while self._incoming:
             source, payload, received_at = self._incoming.popleft()
-            estimated_cost = min(SPLIT_COST // 4 + _measure(payload) // 32, self._limits.apply_cost_per_turn)
+            estimated_cost = min(SPLIT_COST // 4 + _measure(payload) // 32, self._limits.batch_cost)
             if type(payload) is ForwardedRun:
                 estimated_cost = payload.cost
             self._queue.add(source, QueuedFrame(payload, received_at, estimated_cost))
@@ -291,9 +291,9 @@ class AdmissionController:
                 return entry
         if not self._incoming:
             return None
-        # Nobody is waiting, so the request is split only if it would exceed a whole turn.
+        # Nobody is waiting, so the request is split only if it would exceed a whole batch.
         source, payload, received_at = self._incoming.popleft()
-        return source, (payload, received_at, self._limits.apply_cost_per_turn)
+        return source, (payload, received_at, self._limits.batch_cost)
 
     def _admit_from_peer(self, batch: _Batch, source: PeerSource, run: Payload) -> None:
         assert isinstance(run, ForwardedRun)

@@ -67,7 +67,6 @@ from paxos_twisted.statemachine.failures import (
 from paxos_twisted.statemachine.optional import (
     Derived,
     HasDeadlines,
-    Metered,
     Recoverable,
     Timestamped,
     Upgradable,
@@ -90,10 +89,8 @@ from paxos_twisted.statemachine.topics import Topic, TopicDirectory, Topics
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS, extract_user_id
 from paxos_twisted.statemachine.values.parts import walk
 
-COST_UNITS_PER_S: Final = 100_000
-
 COST_MAX: Final = 10_000
-"""Maximum cost of a method. A reactor turn has a smaller budget, so higher costs would make no difference."""
+"""Maximum cost of a method. The admission budget is smaller, so higher costs would make no difference."""
 
 DESCRIPTION_CHARACTERS_MAX: Final = 300
 """Length to which a call is cut in traces and in `paxosctl log`."""
@@ -152,7 +149,7 @@ class _Handler(NamedTuple):
         return (*keys, *[topic.format_map(arguments) for topic in options.topics]) if options.topics else tuple(keys)
 
 
-class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped, HasDeadlines, UsesLocalClock):
+class ApplicationAdapter(Derived, Upgradable, Recoverable, Timestamped, HasDeadlines, UsesLocalClock):
     """Base class of the state machines that `get_state_machine_class` derives.
 
     Raises:
@@ -371,7 +368,6 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
                 return self._call_guarded(name, self._methods[name], arguments, is_query=True)
             finally:
                 self._request.scope.limit(None)
-                self.extra_cost += int(timer.elapsed_s * COST_UNITS_PER_S)  # Other work comes before the next query.
                 if timer.has_expired:  # The query may have caught the error, and returned a partial result.
                     timer.check()
         except QueryTimeoutError as error:

@@ -51,6 +51,7 @@ class Context:
         """Set a timer, which runs an internal command once. Setting an identical timer again has no effect.
 
         A timer runs within about 100 ms of its time while the cluster is available, but other commands can come first.
+        If many are due at once, they run as fast as the nodes can execute them, in turns with the clients' commands.
         If it raises an exception, its writes are undone and it is dropped, which raises an alert.
         Its writes count against the quota of the user who set it. It still runs if a quota is exhausted, but then fails
         if it both enlarges the state and sets another timer.

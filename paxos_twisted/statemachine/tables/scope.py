@@ -55,11 +55,6 @@ class QueryTimer:
         self._started_s = self._checked_s = clock()
         self._longest_interval_s = 0.0
 
-    @property
-    def elapsed_s(self) -> float:
-        """The time since the query started."""
-        return self._clock() - self._started_s
-
     def check(self) -> None:
         """Raise `QueryTimeoutError` if the time is up."""
         now_s = self._clock()

@@ -113,19 +113,17 @@ def test_full_quota_rejects_only_growth(user_id: int) -> None:
         Txn((), (Put(b"k000000", ignore_value=True),)),
     ],
 )
-def test_expensive_writes_take_a_turn_each(op: Any) -> None:
+def test_writes_with_large_results_take_a_batch_each(op: Any) -> None:
     replica = Replica()
     replica.fill(1, MEGABYTE)
     queue = ApplyQueue(replica.state, LIMITS, lambda: 0.0)
     commands = [Command(CLIENT, -1, seq, seq, op) for seq in (1, 2, 3)]
     queue.add(DecidedRun(1, 3, b"".join(map(encode, commands))), None)
-    for remaining in 2, 1, 0:
-        queue.begin_turn()
-        list(queue.apply())
-        assert queue.command_count == remaining
+    queue.begin_turn()
+    assert [len(batch) for _, batch, *_ in queue.apply()] == [1, 1, 1]
 
 
-def test_expensive_reads_take_a_turn_each_and_let_others_pass() -> None:
+def test_expensive_reads_take_a_batch_each_and_let_others_pass() -> None:
     replica = Replica()
     replica.fill(1, MEGABYTE)
     answered: list[int] = []
@@ -137,6 +135,7 @@ def test_expensive_reads_take_a_turn_each_and_let_others_pass() -> None:
         state=replica.state,
         network=unused,
         clock=unused,
+        work_clock=lambda: 0.0,
         wall_time_ms=unused,
         knows_time=unused,
         read_status=unused,
@@ -146,9 +145,8 @@ def test_expensive_reads_take_a_turn_each_and_let_others_pass() -> None:
         batch = ClientReadBatch(pending, ANY_STALENESS)
         batch.add(unused, ReadRun([ReadRequest(CLIENT, seq, ALL_KEYS) for seq in seqs], ANY_STALENESS, len(seqs)), 0)
         reads.submit(batch)
-    for count in range(1, 5):
-        reads.flush(LIMITS.apply_cost_per_turn)
-        assert answered == [1, 4, 2, 3][:count]
+    reads.flush(LIMITS.turn_budget_s)
+    assert answered == [1, 4, 2, 3]
     assert (reads.pending_cost, reads.has_ready_reads) == (0, False)
 
 

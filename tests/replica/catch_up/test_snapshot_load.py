@@ -24,6 +24,7 @@ from paxos_twisted.statemachine.replicated_state import (
     compute_snapshot_digest,
     iter_snapshot_chunks,
 )
+from paxos_twisted_lab.simulator.devices.scheduler import WorkClock
 from paxos_twisted_lab.simulator.scenario import run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
 from tests.replica.test_driver import MEMBERS, InMemoryCluster, make_run
@@ -40,7 +41,9 @@ class LaggingNode:
     def __init__(
         self, *, is_ordered: bool = True, limits: Limits = LIMITS, accounts: int = 200, policy: str = "sticky"
     ) -> None:
-        cluster = self.cluster = InMemoryCluster(limits=limits, is_ordered=is_ordered, policy=policy)
+        cluster = self.cluster = InMemoryCluster(
+            limits=limits, is_ordered=is_ordered, policy=policy, work_clock=WorkClock()
+        )
         for driver in cluster.drivers.values():
             driver.state.limits = limits
         cluster.run(1000)
@@ -243,7 +246,7 @@ def test_backlog_of_a_load_throttles_clients_unless_the_disk_hangs(monkeypatch: 
 
 
 def test_backlog_of_a_load_is_applied_within_the_budget_of_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    node = LaggingNode(limits=Limits(chunk_bytes=200, log_retention_slots=0, apply_cost_per_turn=1))
+    node = LaggingNode(limits=Limits(chunk_bytes=200, log_retention_slots=0, turn_budget_s=WorkClock.STEP_S))
     node.start_load()
     for _ in range(5):
         node.write()

@@ -22,7 +22,7 @@ from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.storage.checksum import ChecksumCodec
 from paxos_twisted_lab.simulator.devices.disk import CLUSTER
 from paxos_twisted_lab.simulator.setup.applications import Workload, WorkloadProfile
-from paxos_twisted_lab.simulator.setup.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.setup.reduced_limits import limit_turns, make_reduced_limits
 from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
 from paxos_twisted_lab.simulator.swarm import SimConfig, run_seed
 from paxos_twisted_lab.simulator.world.cluster import SimCluster
@@ -53,7 +53,7 @@ class Deployment(Workload):
 
 
 def start(engine: str) -> SimCluster:
-    limits = make_reduced_limits(apply_cost_per_turn=8)
+    limits = make_reduced_limits(**limit_turns(8))
     cluster = SimCluster(1, ClusterSpec(engine=engine, application=Deployment(), limits=limits))
     cluster.start()
     cluster.run_until(cluster.is_serving, 5000, "the cluster is serving")

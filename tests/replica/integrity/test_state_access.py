@@ -30,7 +30,7 @@ from paxos_twisted.statemachine import replicated_state
 from paxos_twisted.statemachine.effects import ReplayMismatchError
 from paxos_twisted_lab.simulator.devices.disk import flip_bit
 from paxos_twisted_lab.simulator.setup.applications import Workload, WorkloadProfile
-from paxos_twisted_lab.simulator.setup.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.setup.reduced_limits import limit_turns, make_reduced_limits
 from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
 from paxos_twisted_lab.simulator.world.cluster import SimCluster
 
@@ -56,7 +56,7 @@ class Node:
 
     def __init__(self, application: str, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(log_tail, "TAIL_REPLY_BYTES", 1)  # Only a ready node serves the last page.
-        limits = make_reduced_limits(apply_cost_per_turn=4, chunk_bytes=99_999)
+        limits = make_reduced_limits(chunk_bytes=99_999, **limit_turns(4))
         self.cluster = SimCluster(1, ClusterSpec(application=Workload(application, inject_errors=False), limits=limits))
         self.cluster.start()
         self.host = self.cluster.nodes[NODE]

@@ -80,20 +80,21 @@ def test_reads_at_every_stage_are_redirected_when_the_epoch_ends() -> None:
     assert follower.driver.admission_budget == LIMITS.inflight_cost
 
 
-def test_unexpectedly_expensive_batch_continues_in_the_next_turn() -> None:
+def test_large_results_are_sent_before_the_next_read_is_executed() -> None:
     driver = Follower().driver
     read = driver.state.read
+    sent_counts = []
     metered = driver.state._metered = SimpleNamespace(extra_cost=0)
 
     def expensive_read(*args: Any) -> Any:
-        metered.extra_cost += LIMITS.apply_cost_per_turn
+        metered.extra_cost += LIMITS.batch_cost
+        sent_counts.append(len(reads.replies))
         return read(*args)
 
     driver.state.read = expensive_read
     driver.on_reads(reads := Reads(2, ANY_STALENESS))
-    for count, cost in (1, 2), (2, 0):
-        driver.flush()
-        assert (len(reads.replies), driver.reads.pending_cost) == (count, cost)
+    driver.flush()
+    assert (sent_counts, driver.reads.pending_cost) == ([0, 1], 0)
 
 
 def test_follower_that_cannot_apply_does_not_accumulate_read_indexes() -> None:

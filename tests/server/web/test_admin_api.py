@@ -20,7 +20,7 @@ from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.http import AdminRequestError, ProposalTimeoutError
 from paxos_twisted_lab.simulator.devices.disk import flip_bit
 from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.setup.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.setup.reduced_limits import limit_turns, make_reduced_limits
 from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
 from paxos_twisted_lab.simulator.world.cluster import SimCluster
 from tests.replica.test_driver import MEMBERS, InMemoryCluster, make_run, start_cluster
@@ -106,7 +106,7 @@ class Survivor:
     """One node of a simulated cluster that has applied some writes and was then killed."""
 
     def __init__(self, engine: str) -> None:
-        limits = make_reduced_limits(apply_cost_per_turn=4)
+        limits = make_reduced_limits(**limit_turns(4))
         self.cluster = cluster = SimCluster(1, ClusterSpec(engine=engine, limits=limits))
         cluster.start()
         cluster.run_until(cluster.is_serving, 5000, "the cluster is serving")

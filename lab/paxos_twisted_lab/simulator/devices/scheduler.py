@@ -135,6 +135,23 @@ class VirtualClock:
         return self._scheduler.start_timer(ceil(delay * 1000), partial(callable, *args) if args else callable)
 
 
+class WorkClock:
+    """A deterministic clock for time budgets. Virtual time cannot serve, because it stands still during a turn.
+
+    It advances with each reading, and a node reads it about once per command.
+    """
+
+    STEP_S = 1e-5
+
+    def __init__(self) -> None:
+        self._readings = 0
+
+    def __call__(self) -> float:
+        """Return the time in seconds."""
+        self._readings += 1
+        return self._readings * self.STEP_S
+
+
 class HostClock:
     """The three clocks of a host.
 

@@ -77,7 +77,7 @@ def _mid_run_reconfiguration_ignored(patch: Any) -> None:
     """Apply the rest of the current run after the reconfiguration command that ends the log."""
     apply = ReplicatedState.apply
 
-    def mutated(self: ReplicatedState, slot: Slot, commands: Any) -> list[Any]:
+    def mutated(self: ReplicatedState, slot: Slot, commands: Any, *_: Any) -> list[Any]:
         results = apply(self, slot, commands)
         command = self.reconfiguration
         while len(results) < len(commands):

@@ -726,9 +726,9 @@ def _quota_nondeterministic(patch: Any) -> None:
     """Let each node measure the size of its state at different log positions."""
     apply = ReplicatedState.apply
 
-    def mutated(self: ReplicatedState, slot: Slot, commands: Any) -> list[Any]:
+    def mutated(self: ReplicatedState, slot: Slot, commands: Any, *args: Any) -> list[Any]:
         self._update_quota_status()  # Each replica applies commands in different-sized groups.
-        return apply(self, slot, commands)
+        return apply(self, slot, commands, *args)
 
     patch(ReplicatedState, "apply", mutated)
 

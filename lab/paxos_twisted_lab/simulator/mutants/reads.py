@@ -263,7 +263,7 @@ def _read_after_epoch_end(patch: Any) -> None:
     end_epoch = Driver.end_epoch
 
     def mutated(self: Driver, reconfiguration: Reconfiguration) -> None:
-        self.reads.flush(self.limits.apply_cost_per_turn)
+        self.reads.flush(self.limits.turn_budget_s)
         end_epoch(self, reconfiguration)
 
     patch(Driver, "end_epoch", mutated)

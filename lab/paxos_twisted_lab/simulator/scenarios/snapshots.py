@@ -17,7 +17,7 @@ from paxos_twisted.replica.driver import Driver
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 from paxos_twisted_lab.simulator.scenarios.steps import take_snapshot
 from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.setup.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.setup.reduced_limits import limit_turns, make_reduced_limits
 from paxos_twisted_lab.simulator.world.cluster import SimCluster
 
 COMPACTING_LIMITS = make_reduced_limits(log_retention_slots=0, chunk_bytes=20, truncate_rows=4)
@@ -312,7 +312,7 @@ def crash_in_install(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario("backlog-during-install", "every request gets a reply", make_reduced_limits(apply_cost_per_turn=1))
+@scenario("backlog-during-install", "every request gets a reply", make_reduced_limits(**limit_turns(1)))
 def backlog_during_install(harness: Harness) -> None:
     """Let a deposed leader install a snapshot before it has applied the decided commands of its clients."""
     cluster = harness.start_cluster(3, overrides={"alpha": 256})

@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from paxos_twisted.common.limits import Limits
+from paxos_twisted_lab.simulator.devices.scheduler import WorkClock
 
 REDUCED_LIMITS: Final = Limits(
     shards=8,
@@ -20,7 +21,8 @@ REDUCED_LIMITS: Final = Limits(
     decisions_buffered=100_000,
     chunk_bytes=400,
     truncate_rows=16,
-    apply_cost_per_turn=1024,
+    turn_budget_s=1024 * WorkClock.STEP_S,
+    batch_cost=1024,
     inflight_cost=4096,
     min_transfer_bytes=100,
     throttled_cost_per_tick=0,  # At this scale, even one command per tick would be too much.
@@ -101,6 +103,11 @@ def override_constants(values: Mapping[str, int]) -> Iterator[None]:
                 stack.callback(setattr, module, name, getattr(module, name))
                 setattr(module, name, values[name])
         yield
+
+
+def limit_turns(commands: int) -> dict[str, Any]:
+    """Return the fields of `Limits` with which a simulated node applies about `commands` commands per turn."""
+    return {"turn_budget_s": commands * WorkClock.STEP_S, "batch_cost": commands}
 
 
 def make_reduced_limits(**overrides: Any) -> Limits:

@@ -79,14 +79,14 @@ class InstrumentedState(ReplicatedState):
             self.report_export(self.applied, make_initial_state(self).snapshot.digest)
         self._is_reporting = False
 
-    def apply(self, slot: Slot, commands: list[AnyCommand]) -> list[Any]:  # type: ignore[override]
+    def apply(self, slot: Slot, commands: list[AnyCommand], *args: Any) -> list[Any]:  # type: ignore[override]
         if not self._is_reporting:
-            return super().apply(slot, commands)
+            return super().apply(slot, commands, *args)
         if slot != self.applied + 1:  # The production code asserts this, which would end the run as a crash.
             raise InvariantError(
                 "apply-order", f"node {self._node} applies slot {slot} after {self.applied}", slots=[slot]
             )
-        results = super().apply(slot, commands)
+        results = super().apply(slot, commands, *args)
         for failure in self.failures:  # Report the exception instead of the wrong result that it causes.
             check_application_failure(failure)
         total = self.commands_applied + self.duplicates + self.noops + self.slots_from_snapshot

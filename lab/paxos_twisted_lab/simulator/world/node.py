@@ -56,7 +56,7 @@ from paxos_twisted.storage.errors import StoreError
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted_lab.simulator.checks.invariants import InvariantError
 from paxos_twisted_lab.simulator.devices.disk import SimDisk, make_initial_storage_id
-from paxos_twisted_lab.simulator.devices.scheduler import Action, HostClock
+from paxos_twisted_lab.simulator.devices.scheduler import Action, HostClock, WorkClock
 from paxos_twisted_lab.simulator.devices.sockets import SimSocket
 from paxos_twisted_lab.simulator.world.driver_invariants import DRIVER_CHECKS
 from paxos_twisted_lab.simulator.world.environment import SimEnvironment
@@ -293,6 +293,7 @@ class SimNode:
                 disk=self.disk,
                 network=self._links,
                 clock=lambda: self.clock.local_ms() / 1000,
+                work_clock=WorkClock(),
                 boot_clock_ms=self.clock.boot_ms,
                 time=time,
                 bytes_received=lambda peer: env.network.links[peer, self.node].bytes_received,
