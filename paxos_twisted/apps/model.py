@@ -128,6 +128,18 @@ class RankedModel(Protocol):
         ...
 
 
+@runtime_checkable
+class OverwritingModel(Protocol):
+    """A model with writes that reveal nothing about the previous value, such as puts."""
+
+    def is_overwrite(self, op: Any, result: Any) -> bool:
+        """Return whether `op` accesses one key, can return `result` in every state, and always leaves the same value.
+
+        Without this knowledge, the search is exponential in the number of such operations that overlap.
+        """
+        ...
+
+
 class CheckerModel[Op, Result](ABC):
     """Base class for an application's `Model`, with JSON conversion and formatting.
 

@@ -14,8 +14,9 @@ The budget counts model steps instead of time, so the verdict is the same on eve
 from collections.abc import Callable, Hashable, Iterable, Sequence
 
 from paxos_twisted.apps.model import Model, NotCheckedError, Operation, PreparableModel
+from paxos_twisted.checker.configuration import Budget, BudgetExhaustedError, Task
 from paxos_twisted.checker.history import History
-from paxos_twisted.checker.search import COMPLETE, Budget, BudgetExhaustedError, DeadEnd, Search, SearchLimits, Task
+from paxos_twisted.checker.search import COMPLETE, DeadEnd, Search, SearchLimits
 from paxos_twisted.checker.verdict import Configuration, Outcome, Verdict, Violation
 
 BUDGET_STEPS = 10_000_000

@@ -3,43 +3,24 @@
 **Just-in-time linearization** [Lowe 2017]. An operation need not be linearized before its response arrives. The search
 therefore processes events in time order and keeps every configuration (a state, plus the set of pending operations
 already linearized) that is consistent with the responses so far. When X returns, each configuration without X is
-extended by sequences of pending operations that end in X. If no configuration remains, the history is not linearizable.
+extended by sequences of pending operations that end in X (see `extension`). If no configuration remains, the history is
+not linearizable.
 
 **Factoring by key** [after Horn & Kroening 2015]. The set of configurations is stored as a product of factors over
 disjoint keys. An operation that spans several factors joins them, and they split again once it is resolved. Uncertainty
 about one key is therefore not multiplied by uncertainty about another.
 
-**Partial-order reduction.** A sequence that ends in X is kept only if each operation in it is linked to X by a chain of
-later operations with shared keys; any other operation can be linearized after X instead. Reads are linearized as soon
-as they match, because they do not restrict what can follow. Unknown operations (those without a response) can always be
-linearized later, so of two configurations with the same state, one that has used a subset of the other's unknown
-operations dominates it.
-
-**Ranking.** Operations that can take effect in only one order are tried in that order. See `RankedModel`.
-
 **Pruning.** `SearchLimits` bounds the search, and a factor from which configurations were dropped is marked as pruned.
 Running out of configurations proves a violation only if the factor was not pruned.
 """
 
-from collections import deque
 from collections.abc import Hashable, Iterable, Sequence
 from itertools import count, islice
 from typing import NamedTuple
 
-from paxos_twisted.apps.model import Model, RankedModel, State
-
-Config = tuple[State, int]
-"""The values of a factor's keys, and a bitmask of the pending operations that are already linearized."""
-
-
-class Task[Op, Result](NamedTuple):
-    """An operation to linearize."""
-
-    op: Op
-    result: Result | None
-    """The observed result, or None if the outcome is unknown."""
-    origin: int
-    """Index of the history operation that this task was derived from."""
+from paxos_twisted.apps.model import Model, OverwritingModel, RankedModel, State
+from paxos_twisted.checker.configuration import Budget, Config, PendingOp, Task, VisitedSet
+from paxos_twisted.checker.extension import Extension, Response
 
 
 class SearchLimits(NamedTuple):
@@ -66,55 +47,6 @@ COMPLETE = SearchLimits(UNBOUNDED, UNBOUNDED, UNBOUNDED, UNBOUNDED)
 """Limits for an exhaustive search."""
 
 
-KEYS_PER_STEP = 16
-"""Number of keys that cost one extra step. This accounts for operations, such as listings, that access many keys."""
-
-
-class BudgetExhaustedError(Exception):
-    """The search has used up its step budget."""
-
-
-class Budget:
-    """A counter of remaining search steps, which serves as a deterministic time limit."""
-
-    __slots__ = ("remaining",)
-
-    def __init__(self, steps: int) -> None:
-        self.remaining = steps
-
-    def consume(self, steps: int) -> None:
-        """Deduct `steps` from the budget.
-
-        Raises:
-            BudgetExhaustedError: Fewer than `steps` steps remain.
-        """
-        self.remaining -= steps
-        if self.remaining < 0:
-            raise BudgetExhaustedError
-
-
-class PendingOp[Op, Result]:
-    """An invoked operation that is not yet linearized in every configuration."""
-
-    __slots__ = ("bit", "duplicate_of", "is_read", "is_retired", "keys", "op", "rank", "result", "task_id")
-
-    def __init__(
-        self, task_id: int, task: Task[Op, Result], keys: tuple[Hashable, ...], bit: int, is_read: bool
-    ) -> None:
-        self.task_id = task_id
-        self.op = task.op
-        self.result = task.result
-        self.keys = keys
-        self.bit = bit
-        self.is_read = is_read
-        self.is_retired = False
-        """Whether the operation is linearized in every configuration."""
-        self.rank: int | None = None
-        """Position in the order required by a `RankedModel` model, or None if the operation is unranked."""
-        self.duplicate_of: PendingOp[Op, Result] | None = None
-        """An identical unknown operation that was invoked earlier. By symmetry, that one is linearized first."""
-
-
 class DeadEnd[Op, Result](NamedTuple):
     """A response that no configuration can explain, with context for reporting it."""
 
@@ -131,30 +63,6 @@ class DeadEnd[Op, Result](NamedTuple):
     """The most recent tasks on `keys` that are linearized in every configuration, in approximate order."""
 
 
-class _VisitedSet:
-    """A set of visited configurations, which also covers the configurations that they dominate."""
-
-    __slots__ = ("_budget", "_unknown_bits", "_unknown_masks")
-
-    def __init__(self, unknown_bits: list[int], budget: Budget) -> None:
-        self._unknown_bits = sum(unknown_bits)
-        self._unknown_masks: dict[Config, list[int]] = {}
-        self._budget = budget
-
-    def add_if_new(self, values: State, linearized: int) -> bool:
-        """Add a configuration and return True, unless a visited configuration equals or dominates it."""
-        unknown_mask = linearized & self._unknown_bits
-        visited_masks = self._unknown_masks.get((values, linearized ^ unknown_mask))
-        if visited_masks is None:
-            self._unknown_masks[values, linearized ^ unknown_mask] = [unknown_mask]
-            return True
-        self._budget.consume(len(visited_masks) >> 4)
-        if any(other & unknown_mask == other for other in visited_masks):
-            return False
-        visited_masks.append(unknown_mask)
-        return True
-
-
 class _Factor:
     """The possible configurations of a set of keys, independent of all other keys."""
 
@@ -166,14 +74,6 @@ class _Factor:
         self.pruned = pruned
 
 
-class _Path[T](NamedTuple):
-    """A linked list of the operations that led to a configuration, most recent first."""
-
-    parent: _Path[T] | None
-    operation: T
-    changed: bool
-
-
 class Search[Op, Result]:
     """A single pass over a history, driven by calls to `on_invoke` and `on_response` in time order."""
 
@@ -182,6 +82,9 @@ class Search[Op, Result]:
     ) -> None:
         self._model = model
         self._rank = model.rank if isinstance(model, RankedModel) else None
+        # A hidden segment is linearized later than it takes effect, which would break the order of the ranks.
+        self._is_overwrite = model.is_overwrite if isinstance(model, OverwritingModel) and not self._rank else None
+        self._time = 0  # The number of events so far.
         self._tasks = tasks
         self._budget = budget
         self._limits = limits
@@ -218,6 +121,10 @@ class Search[Op, Result]:
         keys = self._model.keys(task.op, task.result)
         bit = self._free_bits.pop() if self._free_bits else 1 << len(self._by_bit)
         pending = PendingOp(task_id, task, keys, bit, is_read)
+        self._time += 1
+        pending.invoked_at = self._time
+        if self._is_overwrite is not None and self._is_overwrite(task.op, task.result):
+            pending.overwrite = self._model.step((self._model.initial_value(keys[0]),), task.op, task.result)
         self._by_bit[bit] = pending
         if is_unknown:
             for other in self._pending_by_key.get(keys[0], ()):
@@ -232,6 +139,7 @@ class Search[Op, Result]:
 
     def on_response(self, task_id: int) -> DeadEnd[Op, Result] | None:
         """Linearize a task that has returned. Return a `DeadEnd` if that is impossible, otherwise None."""
+        self._time += 1
         target = self._awaiting_response.pop(task_id)
         if target.is_retired:
             return None
@@ -251,14 +159,17 @@ class Search[Op, Result]:
             factor = self._get_factor(key)
             if len(self._pending_by_key[key]) > 1 or len(factor.keys) > 1 or len(factor.configs) > 1:
                 return False
+            (value,), _, (cut,) = factor.configs[0]
+            if cut > target.invoked_at:  # The target may also be hidden.
+                return False
             factors.append(factor)
-            state.append(factor.configs[0][0][0])
+            state.append(value)
         self._budget.consume(1)
         after = self._model.step(tuple(state), target.op, target.result)
         if after is None:
             return False
         for factor, value in zip(factors, after, strict=True):
-            factor.configs[0] = ((value,), 0)
+            factor.configs[0] = (value,), 0, (0,)
         self._retire(target)
         return True
 
@@ -270,8 +181,10 @@ class Search[Op, Result]:
             factor = self._join(keys)
             with_target = [config for config in factor.configs if config[1] & target.bit]
             without_target = [config for config in factor.configs if not config[1] & target.bit]
-            extended, extension_pruned = self._extend(factor, without_target, relevant, target, unknown_max)
-            pruned |= extension_pruned
+            response = Response(target, self._time, unknown_max, limits.nodes_max)
+            extension = Extension(self._model, self._budget, factor.keys, relevant, response)
+            extended = extension.extend(without_target)
+            pruned |= extension.is_pruned
             if min_unknown is None and (with_target or extended):
                 min_unknown = unknown_max
             if (
@@ -281,7 +194,7 @@ class Search[Op, Result]:
             ):
                 break
         factor.pruned |= pruned
-        configs = self._drop_dominated([*with_target, *extended])
+        configs = self._drop_dominated(self._clear_old_cuts([*with_target, *extended], factor.keys))
         if not configs:
             tried = tuple(pending.task_id for pending in relevant if pending is not target)
             preceding = self._find_preceding(set(factor.keys))
@@ -332,91 +245,12 @@ class Search[Op, Result]:
             next_hop = {}
         return [reachable[task_id] for task_id in sorted(reachable)], keys, bool(next_hop)
 
-    def _extend(
-        self,
-        factor: _Factor,
-        configs: list[Config],
-        relevant: list[PendingOp[Op, Result]],
-        target: PendingOp[Op, Result],
-        unknown_max: int,
-    ) -> tuple[list[Config], bool]:
-        """Extend `configs` by sequences of pending operations that end in `target`.
-
-        Returns:
-            The resulting configurations, and whether the search was pruned.
-        """
-        step = self._model.step
-        budget = self._budget
-        nodes_max = self._limits.nodes_max
-        index = {key: position for position, key in enumerate(factor.keys)}
-        predecessors = _find_predecessors(relevant)
-        moves = [
-            (pending, tuple(index[key] for key in pending.keys), predecessors.get(pending.task_id, 0))
-            for pending in relevant
-        ]
-        cost = sum(1 + len(positions) // KEYS_PER_STEP for _, positions, _ in moves)
-        copy_cost = len(factor.keys) // KEYS_PER_STEP
-        queue: deque[tuple[State, int, int, _Path[PendingOp[Op, Result]] | None]] = deque(
-            (values, linearized, 0, None) for values, linearized in configs
-        )
-        extended: dict[Config, None] = {}
-        visited = _VisitedSet([pending.bit for pending in relevant if pending.result is None], budget)
-        for values, linearized in configs:
-            visited.add_if_new(values, linearized)
-        pruned = False
-        nodes = 0
-        while queue:
-            nodes += 1
-            if nodes > nodes_max:
-                return list(extended), True
-            values, linearized, unknown_count, path = queue.popleft()
-            budget.consume(cost)
-            changes = []
-            initial_mask = linearized
-            for pending, positions, predecessor in moves:
-                if linearized & pending.bit or linearized & predecessor != predecessor:
-                    continue
-                before = tuple([values[position] for position in positions])
-                after = step(before, pending.op, pending.result)
-                if after is None:
-                    continue
-                if pending.is_read and after == before:
-                    linearized |= pending.bit
-                    path = _Path(path, pending, False)
-                elif pending.result is not None or after != before:
-                    changes.append((pending, positions, after))
-            if linearized & target.bit:
-                if _leads_to(path, target):
-                    extended[values, linearized] = None
-                continue
-            if linearized != initial_mask and not visited.add_if_new(values, linearized):
-                continue
-            budget.consume(copy_cost * len(changes))
-            for pending, positions, after in changes:
-                if pending is target:
-                    if _leads_to(path, target):
-                        extended[_replace_values(values, positions, after), linearized | target.bit] = None
-                    continue
-                next_unknown_count = unknown_count
-                if pending.result is None:
-                    duplicate_of = pending.duplicate_of
-                    if duplicate_of is not None and not duplicate_of.is_retired and not linearized & duplicate_of.bit:
-                        continue
-                    next_unknown_count += 1
-                    if next_unknown_count > unknown_max:
-                        pruned = True
-                        continue
-                new_values = _replace_values(values, positions, after)
-                if visited.add_if_new(new_values, linearized | pending.bit):
-                    queue.append((new_values, linearized | pending.bit, next_unknown_count, _Path(path, pending, True)))
-        return list(extended), pruned
-
     def _sample_configs(self, configs: list[Config]) -> list[tuple[State, tuple[int, ...]]]:
         """Select the configurations with the fewest linearized operations, for use in an explanation."""
         simplest = sorted(configs, key=_count_linearized)[:CONFIGS_SHOWN]
         return [
             (values, tuple(self._by_bit[bit].task_id for bit in _split_bits(linearized)))
-            for values, linearized in simplest
+            for values, linearized, _ in simplest
         ]
 
     def _find_preceding(self, keys: set[Hashable]) -> tuple[int, ...]:
@@ -429,20 +263,35 @@ class Search[Op, Result]:
         )
         return tuple(reversed([*islice(matching, PRECEDING_OPERATIONS_SHOWN)]))
 
+    def _clear_old_cuts(self, configs: list[Config], keys: tuple[Hashable, ...]) -> list[Config]:
+        """Reset the cuts that can no longer hide anything, because they would keep equal configurations apart."""
+        if self._is_overwrite is None:
+            return configs
+        cuts_seen = {cuts for _, _, cuts in configs}
+        cleared = {cuts: tuple(map(self._keep_cut, keys, cuts, strict=True)) for cuts in cuts_seen}
+        return [(values, linearized, cleared[cuts]) for values, linearized, cuts in configs]
+
+    def _keep_cut(self, key: Hashable, cut: int) -> int:
+        is_needed = cut and any(
+            pending.invoked_at < cut and pending.task_id in self._awaiting_response
+            for pending in self._pending_by_key[key]
+        )
+        return cut if is_needed else 0
+
     def _drop_dominated(self, configs: list[Config]) -> list[Config]:
         """Drop configurations that differ from another only by having linearized more unknown operations."""
         if len(configs) < 2:
             return configs
         used = 0
-        for _, linearized in configs:
+        for _, linearized, _ in configs:
             used |= linearized
-        visited = _VisitedSet([bit for bit in _split_bits(used) if self._by_bit[bit].result is None], self._budget)
+        visited = VisitedSet([bit for bit in _split_bits(used) if self._by_bit[bit].result is None], self._budget)
         return [config for config in sorted(configs, key=_count_linearized) if visited.add_if_new(*config)]
 
     def _get_factor(self, key: Hashable) -> _Factor:
         factor = self._factors.get(key)
         if factor is None:
-            factor = self._factors[key] = _Factor((key,), [((self._model.initial_value(key),), 0)], False)
+            factor = self._factors[key] = _Factor((key,), [((self._model.initial_value(key),), 0, (0,))], False)
         return factor
 
     def _join(self, keys: Iterable[Hashable]) -> _Factor:
@@ -451,15 +300,15 @@ class Search[Op, Result]:
         if len(factors) == 1:
             return factors[0]
         factors.sort(key=_count_configs)
-        joined: list[Config] = [((), 0)]
+        joined: list[Config] = [((), 0, ())]
         pruned = False
         for factor in factors:
             pruned |= factor.pruned
             self._budget.consume(len(joined) * len(factor.configs))
             joined = [
-                (values + factor_values, linearized | factor_mask)
-                for values, linearized in joined
-                for factor_values, factor_mask in factor.configs
+                (values + factor_values, linearized | factor_mask, cuts + factor_cuts)
+                for values, linearized, cuts in joined
+                for factor_values, factor_mask, factor_cuts in factor.configs
             ]
             if len(joined) > self._limits.width:
                 joined = sorted(joined, key=_count_linearized)[: self._limits.width]
@@ -473,27 +322,31 @@ class Search[Op, Result]:
         """Retire operations that are linearized in every configuration, and split off keys with a known value."""
         in_all = -1
         in_any = 0
-        for _, linearized in factor.configs:
+        for _, linearized, _ in factor.configs:
             in_all &= linearized
             in_any |= linearized
         for bit in _split_bits(in_all & ~target.bit):
             self._retire(self._by_bit[bit])
         self._retire(target)  # The target is the last operation that all configurations have in common.
-        factor.configs = [(values, linearized & ~in_all) for values, linearized in factor.configs]
+        factor.configs = [(values, linearized & ~in_all, cuts) for values, linearized, cuts in factor.configs]
         if len(factor.keys) == 1:
             return
         coupled_keys = {key for bit in _split_bits(in_any & ~in_all) for key in self._by_bit[bit].keys}
-        first_values = factor.configs[0][0]
+        first_values, _, first_cuts = factor.configs[0]
         retained = []
         for position, key in enumerate(factor.keys):
-            if key in coupled_keys or any(values[position] != first_values[position] for values, _ in factor.configs):
+            value = first_values[position]
+            cut = first_cuts[position]
+            if key in coupled_keys or any(
+                values[position] != value or cuts[position] != cut for values, _, cuts in factor.configs
+            ):
                 retained.append(position)
             else:
-                self._factors[key] = _Factor((key,), [((first_values[position],), 0)], factor.pruned)
+                self._factors[key] = _Factor((key,), [((value,), 0, (cut,))], factor.pruned)
         if len(retained) < len(factor.keys):
             factor.configs = [
-                (tuple([values[position] for position in retained]), linearized)
-                for values, linearized in factor.configs
+                (tuple([values[at] for at in retained]), linearized, tuple([cuts[at] for at in retained]))
+                for values, linearized, cuts in factor.configs
             ]
             factor.keys = tuple(factor.keys[position] for position in retained)
 
@@ -503,39 +356,6 @@ class Search[Op, Result]:
         self._free_bits.append(pending.bit)
         for key in pending.keys:
             self._pending_by_key[key].remove(pending)
-
-
-def _find_predecessors[Op, Result](pending: Iterable[PendingOp[Op, Result]]) -> dict[int, int]:
-    """Map each ranked task to the bit of its predecessor on the same key, or to 0 if it has none."""
-    predecessors: dict[int, int] = {}
-    last_bit: dict[Hashable, int] = {}
-    for _, task_id, op in sorted((op.rank, op.task_id, op) for op in pending if op.rank is not None):
-        predecessors[task_id] = last_bit.get(op.keys[0], 0)
-        last_bit[op.keys[0]] = op.bit
-    return predecessors
-
-
-def _leads_to[Op, Result](path: _Path[PendingOp[Op, Result]] | None, target: PendingOp[Op, Result]) -> bool:
-    """Return whether every write on `path` is linked to `target` by shared keys, so that none can be postponed."""
-    keys = set(target.keys)
-    while path is not None:
-        pending = path.operation
-        if pending is not target:
-            if not keys.isdisjoint(pending.keys):
-                keys.update(pending.keys)
-            elif path.changed:
-                return False
-        path = path.parent
-    return True
-
-
-def _replace_values(values: State, positions: tuple[int, ...], after: State) -> State:
-    if len(values) == len(positions) == 1:
-        return after
-    new_values = list(values)
-    for position, value in zip(positions, after, strict=True):
-        new_values[position] = value
-    return tuple(new_values)
 
 
 def _split_bits(mask: int) -> list[int]:

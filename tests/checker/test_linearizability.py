@@ -9,9 +9,10 @@ from hypothesis import strategies as st
 
 from paxos_twisted.apps.bank.model import BankModel
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, BankOp, BankResult
+from paxos_twisted.checker.configuration import Budget, Task
 from paxos_twisted.checker.explain import explain
 from paxos_twisted.checker.linearizability import LAZY, WIDER, check_linearizable
-from paxos_twisted.checker.search import COMPLETE, Budget, Search, SearchLimits, Task
+from paxos_twisted.checker.search import COMPLETE, Search, SearchLimits
 from paxos_twisted.checker.verdict import Outcome, Verdict
 from tests.checker.histories import BankHistory, OpMix, Row, brute_force, build_history, generate_history, mutate
 from tests.example_counts import scale_examples

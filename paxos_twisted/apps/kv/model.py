@@ -125,6 +125,12 @@ class KvModel(CheckerModel[KvOp, KvResult]):
             return not result.existed
         return result is None and _validate_op(op) is not None
 
+    def is_overwrite(self, op: KvOp, result: KvResult | None) -> bool:
+        """Return whether `op` is a valid put, or a deletion that has not told whether the key existed."""
+        if isinstance(op, Put):
+            return (result is None or isinstance(result, Stored)) and _validate_op(op) is None
+        return isinstance(op, Delete) and result is None and _validate_op(op) is None
+
     def decompose(self, op: KvOp, result: KvResult | None) -> Sequence[Projection]:
         """Split a listing into one `Get` for each key in its range."""
         if not isinstance(op, List):
