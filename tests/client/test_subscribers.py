@@ -6,12 +6,13 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from twisted.internet.defer import CancelledError, Deferred, gatherResults
+from twisted.internet.defer import CancelledError, Deferred, gatherResults, succeed
 from twisted.internet.task import deferLater
 
 from paxos_twisted.api import Application, Topics, command
 from paxos_twisted.apps.auction.limits import AUCTION_EVENTS_MAX
 from paxos_twisted.apps.registry import load_class
+from paxos_twisted.common.limits import EVENTS_PER_FRAME_MAX
 from paxos_twisted_client import (
     AuctionClient,
     ChatClient,
@@ -135,6 +136,43 @@ def test_stuck_and_canceled_consumers_do_not_affect_others(
     assert steady.positions == list(range(2 * KEEP + 1))
     assert (type(canceled.error), canceled.positions) == (CancelledError, [])
     assert (type(stuck.error), stuck.positions) == (CompactedError, [0])
+
+
+@pytest.mark.parametrize("pause_s", [0, 0.03])
+def test_subscription_stays_open_while_its_consumer_keeps_up(
+    simulation: Simulation, client: Any, publish: Callable[..., None], pause_s: float
+) -> None:
+    clock = simulation.cluster.env.clock
+    consumer = Consumer(client.subscribe("news"), (lambda: deferLater(clock, pause_s)) if pause_s else None)
+    publish("news", 1)
+    simulation.cluster.run(500)
+    subscriptions = client.runner._executor.pool.subscriptions
+    opened = list(subscriptions)
+    for _ in range(5):
+        for _ in range(3):  # The later ones arrive while the consumer pauses.
+            publish("news", 1)
+        simulation.cluster.run(200)
+    assert consumer.positions == list(range(16))
+    assert list(subscriptions) == opened != []
+
+
+@pytest.mark.parametrize(("further_events", "wait_ms"), [(0, 300), (EVENTS_PER_FRAME_MAX + 1, 50)])
+def test_subscription_ends_when_its_consumer_falls_behind(
+    simulation: Simulation, client: Any, publish: Callable[..., None], further_events: int, wait_ms: int
+) -> None:
+    resume: Deferred[None] = Deferred()
+    consumer = Consumer(client.subscribe("news"), lambda: succeed(None) if resume.called else resume)
+    simulation.cluster.run(500)
+    publish("news", 1)
+    simulation.run_until(lambda: consumer.items)
+    assert count_subscriptions(client) == [1]
+    publish("news", further_events)
+    simulation.cluster.run(wait_ms)
+    assert count_subscriptions(client) == [0]
+    resume.callback(None)
+    publish("news", 1)
+    simulation.run_until(lambda: have_reached([consumer], further_events + 1))
+    assert consumer.positions == list(range(further_events + 2))
 
 
 def test_forbidden_newcomers_do_not_end_a_consumer(simulation: Simulation, publish: Callable[..., None]) -> None:

@@ -1,21 +1,26 @@
 """The sharing of a few subscriptions among any number of consumers of one topic.
 
 A consumer asks for events only when it has handled the previous ones, and holds nothing in between. A slow or abandoned
-consumer therefore needs no buffer and delays nobody, because the events that it has yet to read stay in the cluster.
+consumer therefore delays nobody, because the events that it has yet to read stay in the cluster.
 
 Consumers that ask for the same position form a group. A *read* is a subscription that ends with its first reply, which
-serves every group whose position it contains. A read that finds no events stays open as the *tail*, and covers all
-groups at or after its position.
+serves every group whose position it contains. A read that reaches the end of the topic stays open as the *tail*, and
+covers all groups at or after its position.
 
     call ──> group ──> read ──> events
-               │         │ none yet
+               │         │ at the end
                └─────> tail ──> events
+
+The tail *lingers* while its consumers handle their events, and remembers one frame of the latest ones. Otherwise, each
+event would cost an unsubscription and a subscription. It ends if nobody returns in time, or before that frame is full.
 """
 
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from paxos_twisted.common.limits import EVENTS_PER_FRAME_MAX
 from paxos_twisted_client.core.call import BaseCall
 from paxos_twisted_client.core.connection import NS_PER_S
 from paxos_twisted_client.core.interfaces import Timer
@@ -24,6 +29,9 @@ from paxos_twisted_client.core.subscription_pools import SubscriptionPools
 
 READS_MAX: Final = 8
 """Maximum number of concurrent reads of one topic. Further groups wait for their turn."""
+
+LINGER_NS: Final = 250_000_000
+"""Maximum time for which a tail stays open without a call. A slower consumer hardly notices a new subscription."""
 
 DEADLINE_RESOLUTION_NS: Final = 50_000_000
 """Minimum time between two checks of the deadlines, each of which visits every call."""
@@ -64,7 +72,7 @@ class _Group:
 
 
 class TopicFeed:
-    """The pending calls for one topic in one incarnation. It closes when the last one has ended.
+    """The pending calls for one topic in one incarnation. It closes when it has neither a call nor a tail.
 
     Finishing a call can run its consumer, which may add or cancel calls at once. Each method therefore completes its
     changes before it finishes any.
@@ -85,11 +93,19 @@ class TopicFeed:
         self._groups: dict[_Demand, _Group] = {}  # The groups that a call can join, oldest first.
         self._reads: dict[Subscription, _Group] = {}
         self._tail: Subscription | None = None
+        self._recent: deque[Any] = deque(maxlen=EVENTS_PER_FRAME_MAX)  # The events just before the tail's position.
+        self._claimed_position = 0  # The tail's position when it last served a call.
+        self._linger_until_ns = 0
         self._deadline_timer: Timer | None = None
         self._deadline_ns = 0
 
     def add(self, call: EventsCall) -> None:
         """Start a call."""
+        tail = self._tail
+        if tail is not None and call.waits and 0 < (count := tail.position - call.start) <= len(self._recent):
+            self._extend_linger(tail)
+            _complete(call, tail, (call.start, list(self._recent)[-count:]))
+            return
         demand = _Demand(call.start, call.waits)
         group = self._groups.setdefault(demand, _Group(demand))
         group.calls[call] = None
@@ -101,6 +117,8 @@ class TopicFeed:
     def _cancel(self, call: EventsCall) -> None:
         if call in self._calls:
             self._remove([call])
+            if not self._calls:
+                self._close()
 
     # Subscriptions
 
@@ -138,25 +156,34 @@ class TopicFeed:
         if group := self._reads.pop(subscription, None):
             if not group.demand.waits:
                 results[group] = first, events
-            if not events and (self._tail is None or subscription.position < self._tail.position):
+            # After a full frame, the node would send the whole rest of the topic, however slow the consumer is.
+            is_at_end = not events or (group.demand.waits and len(events) < EVENTS_PER_FRAME_MAX)
+            if is_at_end and (self._tail is None or subscription.position < self._tail.position):
                 self._replace_tail(subscription)
             else:
                 subscription.close()
+        if subscription is self._tail:
+            self._recent += events
+            if results and events:
+                self._extend_linger(subscription)
         self._finish(subscription, results)
 
     def _on_gap(self, subscription: Subscription, oldest: int) -> None:
         """Report a gap at once, because no event may ever follow it, as in a deleted topic."""
+        if subscription is self._tail:
+            self._recent.clear()
         behind = [group for (start, waits), group in self._groups.items() if waits and start < oldest]
         self._finish(subscription, dict.fromkeys(behind, (oldest, ())))
 
     def _on_error(self, subscription: Subscription, reason: str, text: str) -> None:
         if reason != "unsupported":
+            self._replace_tail(None)
             self._fail(self._calls, reason, text)
             return
         # The client may be unable to decode one event, which must not end the consumers at other positions.
         group = self._reads.pop(subscription, None)
         if subscription is self._tail:
-            self._tail = None
+            self._replace_tail(None)
             group = self._groups.get(_Demand(subscription.position, waits=True))
         self._fail(group.calls if group else (), reason, text)
 
@@ -164,6 +191,22 @@ class TopicFeed:
         if self._tail is not None:
             self._tail.close()
         self._tail = subscription
+        self._recent.clear()
+        self._linger_until_ns = 0
+
+    def _extend_linger(self, tail: Subscription) -> None:
+        """Keep the tail for the consumer that is about to get its latest events."""
+        self._claimed_position = tail.position
+        self._linger_until_ns = self._pools.main.now_ns() + LINGER_NS
+
+    @property
+    def _is_tail_lingering(self) -> bool:
+        """Whether the last consumer may still return, and would find all the events that it has missed."""
+        return (
+            self._tail is not None
+            and self._tail.position - self._claimed_position <= len(self._recent)
+            and self._pools.main.now_ns() < self._linger_until_ns
+        )
 
     # Ending calls
 
@@ -172,9 +215,7 @@ class TopicFeed:
         self._remove(calls)
         self._serve_next_groups()
         for call, result in calls.items():
-            call.incarnation = subscription.incarnation
-            call.horizon = subscription.horizon
-            call.finish(result)
+            _complete(call, subscription, result)
 
     def _fail(self, calls: Iterable[EventsCall], reason: str, text: str) -> None:
         calls = list(calls)
@@ -189,12 +230,16 @@ class TopicFeed:
             del group.calls[call]
             if not group.calls and self._groups.get(group.demand) is group:
                 del self._groups[group.demand]
-            if not self._calls:
-                self._close()
 
     def _serve_next_groups(self) -> None:
+        """Close what no call needs any more, and open the reads that have been waiting for their turn."""
         if not any(map(self._is_covered_by_tail, self._groups.values())):
-            self._replace_tail(None)
+            if self._is_tail_lingering:
+                self._check_deadlines_at(self._linger_until_ns)
+            else:
+                self._replace_tail(None)
+        if not self._calls and self._tail is None:
+            self._close()
         for group in list(self._groups.values()):
             if not self._can_read():
                 break
@@ -235,6 +280,7 @@ class TopicFeed:
             if deadline_ns <= now_ns
         }
         self._remove(errors)
+        self._serve_next_groups()
         if self._calls:
             self._check_deadlines_at(max(min(map(deadlines.__getitem__, self._calls)), now_ns + DEADLINE_RESOLUTION_NS))
         for call, error in errors.items():
@@ -245,3 +291,9 @@ class TopicFeed:
         self._deadline_timer = None
         if timer is not None:
             timer.cancel()
+
+
+def _complete(call: EventsCall, subscription: Subscription, result: tuple[int, Sequence[Any]]) -> None:
+    call.incarnation = subscription.incarnation
+    call.horizon = subscription.horizon
+    call.finish(result)
