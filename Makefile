@@ -36,7 +36,7 @@ INSTALL_LOCKED := $(PIP) install --quiet --no-deps --require-hashes
 # Many containers set this variable, which makes every process recompile its modules.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help setup lock audit hooks demo test lint sim mutants golden soak endurance power-loss disk-faults slow-links bench bench-goals bench-engines fuzz docs screenshots gallery wheel clean
+.PHONY: help setup lock audit hooks demo test lint sim mutants golden soak endurance power-loss disk-faults slow-links bench bench-features bench-engines fuzz docs screenshots gallery wheel clean
 
 help: ## list these commands
 	@echo "Start with make demo. Available targets:"
@@ -226,8 +226,8 @@ slow-links: $(DEV) ## fail over and catch up on links of 5 and 100 Mbit/s with r
 bench: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(ETCD_BENCHMARK) $(VENV)/.peers ## compare with etcd, ZooKeeper and PySyncObj (an hour; smoke run: BENCH=--quick)
 	@$(BIN)/python -m benchmarks run $(BENCH)
 
-bench-goals: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(ETCD_BENCHMARK) ## measure the performance goals (before and after: BENCH="--baseline CHECKOUT")
-	@$(BIN)/python -m benchmarks goals $(BENCH)
+bench-features: $(DEV) ## time every feature through every interface (before and after: BENCH="--baseline CHECKOUT")
+	@$(BIN)/python -m benchmarks features $(BENCH)
 
 bench-engines: $(DEV) ## compare Multi-Paxos and EPaxos: conflicts, thrifty mode and WAN latency (ENGINES=--quick)
 	@$(BIN)/python -m benchmarks engines $(ENGINES)

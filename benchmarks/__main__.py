@@ -9,7 +9,7 @@ cli = click.Group(
     help="Run benchmarks against local clusters. See docs/benchmarks.md for results.",
     commands={
         "run": suite.run_comparison,
-        "goals": suite.run_goals,
+        "features": suite.run_features,
         "report": suite.report,
         "endurance": endurance.main,
         "engines": engines.main,

@@ -45,7 +45,9 @@ class Plan(NamedTuple):
     config: str = ""
     """Extra YAML for the configuration of Paxos-Twisted."""
     request_fraction: float = 1.0
-    """The fraction of each workload's requests that etcd's benchmark tool sends."""
+    """The fraction of each workload's requests that etcd's benchmark tool sends, and of each feature's input."""
+    pattern: str = ""
+    """A regular expression that selects features by their titles."""
 
     def shrink(self) -> Plan:
         """Return a plan that only checks that everything runs."""

@@ -1,18 +1,20 @@
 """The commands that run benchmark sections and render their results."""
 
 import os
+import re
 import shlex
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import Any
 
 import click
 import msgspec
 
 from benchmarks.clusters import scratch_directory
 from benchmarks.compiled import describe_compiler
-from benchmarks.goals import GOAL_PLANS, build_goal_table
+from benchmarks.features.table import FEATURES
 from benchmarks.interpreter import get_interpreter_warning
 from benchmarks.measure import describe_host
 from benchmarks.options import COUNT, DURATION, directory_option
@@ -42,70 +44,87 @@ COMPARISON_SECTIONS = (
     "storm",
     "hung-disk",
     "memory",
+    "deposit",
+    "idle",
 )
 
 
-def _make_command(plans: Mapping[str, Plan], default_output: str, summary: str) -> click.Command:
-    @click.command(help=f"{summary}\n\nThe sections are {', '.join(plans)}. By default, all of them run.")
-    @click.argument("sections", nargs=-1, type=click.Choice(list(plans)), metavar="[SECTION]...")
-    @click.option("--quick", is_flag=True, help="Check that everything runs, at sizes too small to be meaningful.")
-    @click.option(
-        "--system", "systems", multiple=True, type=click.Choice(SYSTEMS), help="Measure only this system. Repeatable."
+def _add_plan_options(command: Callable[..., None]) -> Callable[..., None]:
+    options = (
+        click.option("--quick", is_flag=True, help="Check that everything runs, at sizes too small to be meaningful."),
+        click.option(
+            "--baseline", type=EXISTING_DIRECTORY, help="Also measure this checkout, which needs its own .venv."
+        ),
+        click.option("--seconds", type=DURATION, help="Duration of each repeated measurement."),
+        click.option("--rounds", type=COUNT, help="Number of repetitions."),
+        click.option(
+            "--output", type=UserPath(file_okay=False), help="Directory for the results. Default: one in build/."
+        ),
+        directory_option,
     )
-    @click.option("--baseline", type=EXISTING_DIRECTORY, help="Also measure this checkout, which needs its own .venv.")
-    @click.option("--seconds", type=DURATION, help="Duration of each repeated measurement.")
-    @click.option("--rounds", type=COUNT, help="Number of repetitions.")
-    @click.option(
-        "--output",
-        type=UserPath(file_okay=False),
-        help=f"Directory for the results. Default: {default_output}, or {default_output}-quick.",
-    )
-    @directory_option
-    def command(
-        sections: tuple[str, ...],
-        quick: bool,
-        systems: tuple[str, ...],
-        baseline: Path | None,
-        seconds: float | None,
-        rounds: int | None,
-        output: Path | None,
-        directory: Path | None,
-    ) -> None:
-        if baseline and not (baseline / ".venv/bin/python").exists():
-            raise click.BadParameter(f"{baseline} has no .venv; run `make setup` there", param_hint="'--baseline'")
-        selected = {}
-        for name in sections or plans:
-            plan = plans[name].shrink() if quick else plans[name]
-            selected[name] = plan._replace(
-                systems=[system for system in plan.systems if system in (systems or SYSTEMS)],
-                baseline=baseline,
-                directory=directory,
-                seconds=seconds or plan.seconds,
-                rounds=rounds or plan.rounds,
-            )
-        output = output or Path(default_output + ("-quick" if quick else ""))
-        _run_sections(selected, output, with_goals=plans is GOAL_PLANS)
-
+    for option in reversed(options):
+        command = option(command)
     return command
 
 
-run_comparison = _make_command(
-    dict.fromkeys(COMPARISON_SECTIONS, Plan()),
-    "build/bench",
-    "Compare Paxos-Twisted with etcd, ZooKeeper and PySyncObj.",
+def _run_with_options(
+    plans: Mapping[str, Plan],
+    default_output: str,
+    *,
+    quick: bool,
+    baseline: Path | None,
+    seconds: float | None,
+    rounds: int | None,
+    output: Path | None,
+    directory: Path | None,
+) -> None:
+    if baseline and not (baseline / ".venv/bin/python").exists():
+        raise click.BadParameter(f"{baseline} has no .venv; run `make setup` there", param_hint="'--baseline'")
+    adjusted = {}
+    for name, full_plan in plans.items():
+        plan = full_plan.shrink() if quick else full_plan
+        adjusted[name] = plan._replace(
+            baseline=baseline, directory=directory, seconds=seconds or plan.seconds, rounds=rounds or plan.rounds
+        )
+    _run_sections(adjusted, output or Path(default_output + ("-quick" if quick else "")))
+
+
+@click.command(epilog=f"The sections are {', '.join(COMPARISON_SECTIONS)}. By default, all of them run.")
+@click.argument("sections", nargs=-1, type=click.Choice(COMPARISON_SECTIONS), metavar="[SECTION]...")
+@click.option(
+    "--system", "systems", multiple=True, type=click.Choice(SYSTEMS), help="Measure only this system. Repeatable."
 )
-run_goals = _make_command(GOAL_PLANS, "build/goals", "Measure the performance goals.")
+@_add_plan_options
+def run_comparison(sections: tuple[str, ...], systems: tuple[str, ...], **options: Any) -> None:
+    """Compare Paxos-Twisted with etcd, ZooKeeper and PySyncObj."""
+    plans = dict.fromkeys(sections or COMPARISON_SECTIONS, Plan(systems or SYSTEMS))
+    _run_with_options(plans, "build/bench", **options)
+
+
+@click.command()
+@click.argument("pattern", default="")
+@_add_plan_options
+def run_features(pattern: str, **options: Any) -> None:
+    """Time every feature through every interface.
+
+    PATTERN is a regular expression that selects rows by their titles, such as "chat|gRPC".
+    """
+    try:
+        if not any(re.search(pattern, feature.title) for feature in FEATURES):
+            raise click.BadParameter(f"no feature matches {pattern!r}", param_hint="PATTERN")
+    except re.PatternError as error:
+        raise click.BadParameter(f"{pattern!r} is not a regular expression: {error}", param_hint="PATTERN") from None
+    _run_with_options({"features": Plan(seconds=1.0, rounds=1, pattern=pattern)}, "build/features", **options)
 
 
 @click.command()
 @click.argument("directory", type=EXISTING_DIRECTORY)
-@click.option("--goals", "with_goals", is_flag=True, help="Also evaluate the performance goals.")
-def report(directory: Path, with_goals: bool) -> None:
+def report(directory: Path) -> None:
     """Render the tables and plots from the results saved in DIRECTORY."""
-    _write_report(directory, with_goals=with_goals)
+    _write_report(directory)
 
 
-def _run_sections(plans: Mapping[str, Plan], output: Path, *, with_goals: bool) -> None:
+def _run_sections(plans: Mapping[str, Plan], output: Path) -> None:
     output.mkdir(parents=True, exist_ok=True)
     for name in plans:  # After an interruption, older results would appear to belong to this run.
         for suffix in ("json", "svg"):
@@ -130,7 +149,7 @@ def _run_sections(plans: Mapping[str, Plan], output: Path, *, with_goals: bool) 
                 runner.results.is_complete = True
             failures += len(runner.results.failures)
     finally:
-        _write_report(output, with_goals=with_goals)
+        _write_report(output)
     if failures:
         raise click.ClickException(f"{failures} of the steps failed; the report lists them")
 
@@ -150,7 +169,7 @@ def _read_results(directory: Path) -> dict[str, Results]:
     return sections
 
 
-def _write_report(directory: Path, *, with_goals: bool) -> None:
+def _write_report(directory: Path) -> None:
     sections = _read_results(directory)
     console = make_console(width=None if sys.stdout.isatty() else 160)
     blocks = ["# Benchmark results", "Repeated measurements are shown as their median ± half their range."]
@@ -170,10 +189,6 @@ def _write_report(directory: Path, *, with_goals: bool) -> None:
         blocks += [f"**Failed:** {failure}" for failure in results.failures]
         if not results.is_complete:
             blocks.append("**This section did not finish.**")
-    if with_goals:
-        goals = build_goal_table(sections)
-        print_table(goals, console)
-        blocks += ["## Goals", "\n".join(format_markdown_table(goals))]
     environment = dict.fromkeys(f"- {line}" for results in sections.values() for line in results.environment)
     blocks += ["## Environment", "\n".join(environment)]
     (directory / "report.md").write_text("\n\n".join(blocks) + "\n", encoding="utf-8")

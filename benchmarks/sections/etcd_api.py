@@ -1,7 +1,6 @@
 """The section that measures the etcd API with etcd's own `benchmark` tool."""
 
 import re
-from collections.abc import Sequence
 from contextlib import closing
 from functools import partial
 from http.client import HTTPSConnection
@@ -45,7 +44,7 @@ WORKLOADS: Final = {
 WARM_UP: Final = f"{PUT} --total 500 --clients 16"
 
 
-def run_etcd_api(runner: Runner, workloads: Sequence[str] = tuple(WORKLOADS)) -> None:
+def run_etcd_api(runner: Runner) -> None:
     """Measure the etcd application and etcd in turn."""
     if not TOOL.exists():
         runner.skip("etcd's benchmark tool is not built; install Go and run `make .venv/peers/benchmark`")
@@ -58,9 +57,9 @@ def run_etcd_api(runner: Runner, workloads: Sequence[str] = tuple(WORKLOADS)) ->
                 run_tool(system, WARM_UP)
                 _create_listed_keys(system)
                 prepared.append(system)
-        for workload in workloads:
+        for workload, arguments in WORKLOADS.items():
             for system in prepared * runner.plan.rounds:
-                runner.record(system.title, workload, partial(run_tool, system, WORKLOADS[workload]))
+                runner.record(system.title, workload, partial(run_tool, system, arguments))
 
 
 def parse_report(output: str) -> Metrics:

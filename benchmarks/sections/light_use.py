@@ -1,4 +1,4 @@
-"""Sections that measure light use: an idle cluster, one command, one caller, and a light user beside a heavy one."""
+"""Sections that measure light use: an idle cluster, and one caller."""
 
 import socket
 import sys
@@ -10,23 +10,19 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.clusters import scratch_directory
-from benchmarks.fairness import HEAVY_WORKLOADS, measure_slowdown, prepare_cluster
 from benchmarks.python_client import Job
-from benchmarks.results import Metrics, Record
+from benchmarks.results import Metrics
 from benchmarks.runner import Runner
 from benchmarks.sections.clients import run_job
-from benchmarks.systems.daemons import Daemons, run_program
+from benchmarks.systems.daemons import Daemons
 from benchmarks.systems.paxos_cluster import PaxosTwisted
 from benchmarks.systems.system import CLUSTER
 from benchmarks.usage import read_usage
-from paxos_twisted.common.types import NodeId
 from paxos_twisted.security.ca import issue_certificates
 from paxos_twisted_lab.local.ports import allocate_ports
 
 FLOOR_TITLE: Final = "Twisted, TLS and SQLite"
 DEPOSIT_BYTES: Final = 40
-COMMAND: Final = "bankclient balance 1"
-HEAVY_WRITES: Final = ("deposits", "single deposits", "large values", "posts")
 
 
 def run_idle(runner: Runner) -> None:
@@ -42,24 +38,6 @@ def _measure_idle(system: PaxosTwisted, seconds: float) -> Metrics:
     before_s = read_usage(system.pids()).cpu_s
     time.sleep(seconds)
     return {"cpu_percent": (read_usage(system.pids()).cpu_s - before_s) / seconds / system.nodes * 100}
-
-
-def run_command(runner: Runner) -> None:
-    """Measure a client program from its launch to its exit."""
-    with runner.start(runner.create_ours(application="bank"), warm_up=False) as systems:
-        for system in systems:
-            with runner.step(f"{system.title}: warm-up"):
-                _time_command(system, "bankclient deposit 1 1")
-        for system in systems * runner.plan.rounds:
-            runner.record(system.title, COMMAND, partial(_time_command, system, COMMAND))
-
-
-def _time_command(system: PaxosTwisted, command: str) -> Metrics:
-    program, *arguments = command.split()
-    script = Path(system.python[0]).with_name(program)
-    started = time.monotonic()
-    run_program([*system.python, str(script), "--config", str(system.cluster.config_path), *arguments])
-    return {"elapsed_ms": (time.monotonic() - started) * 1e3}
 
 
 def run_deposit(runner: Runner) -> None:
@@ -100,15 +78,3 @@ def _run_floor(directory: Path) -> Iterator[str]:
 def _probe_port(port: int) -> bool | None:
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0 or None
-
-
-def run_fairness(runner: Runner) -> None:
-    """Measure a light user's slowdown while another user saturates the cluster with writes."""
-    for name in HEAVY_WRITES:
-        workload = HEAVY_WORKLOADS[name]
-        with runner.start(runner.create_ours(application=workload.application), warm_up=False) as systems:
-            for system in systems:
-                with runner.step(f"{system.title}: {name}"):
-                    connect = prepare_cluster(system.cluster, NodeId(system.leader()), workload.application)
-                    turns = measure_slowdown(connect, workload, runner.plan.rounds)
-                    runner.results.records += [Record(system.title, name, metrics) for metrics in turns]

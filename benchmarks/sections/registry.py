@@ -1,10 +1,9 @@
 """The sections by command-line name, and how each is presented."""
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Final, NamedTuple
 
-from benchmarks import fairness
+from benchmarks.features import table
 from benchmarks.runner import Runner
 from benchmarks.sections import clients, etcd_api, failover, light_use, links, servers, stress
 
@@ -145,18 +144,12 @@ SECTIONS: Final = {
     "idle": Section(
         light_use.run_idle, "Idle nodes", "Three bank nodes have no clients.", "Workload", ("cpu_percent",)
     ),
-    "command": Section(
-        light_use.run_command, "One command", "The time from launch to exit.", "Command", ("elapsed_ms",)
-    ),
-    "fairness": Section(
-        light_use.run_fairness,
-        "Fairness",
-        "A light user's mean latency beside a user with 100 busy connections, relative to its latency alone.",
-        "Heavy workload",
-        fairness.METRICS,
+    "features": Section(
+        table.run_features,
+        "Features",
+        "The cost of one operation on the input in its title, and on ten times that input. A growth above 10 is worse "
+        "than linear. The nodes' CPU time is the total of all three, and includes what they would use when idle.",
+        "Feature",
+        table.METRICS,
     ),
 }
-SECTIONS.update(
-    (name, SECTIONS["etcd-api"]._replace(run=partial(etcd_api.run_etcd_api, workloads=[name]), title=title))
-    for name, title in (("put-1", "The etcd API with one caller"), ("put-8", "The etcd API with eight callers"))
-)

@@ -34,8 +34,11 @@ SNAPSHOT_TIMEOUT_S = 600.0
 
 CREATE_CLUSTER = """
 import json, sys
+from paxos_twisted.apps.registry import find_application
 from paxos_twisted_lab.local.cluster import LocalCluster
-LocalCluster.create(sys.argv[1], **json.loads(sys.argv[2]))
+options = json.loads(sys.argv[2])
+options["application"] = find_application(options["application"]).name
+LocalCluster.create(sys.argv[1], **options)
 """
 PRINT_VERSION = "import paxos_twisted; print(paxos_twisted.__version__)"
 
@@ -48,7 +51,7 @@ class PaxosTwisted(WireSystem):
         timeout_ms: The failure detector's timeout, or None for the default.
         baseline: Another checkout, whose `.venv` creates and runs the nodes. It must use the same client protocol.
         engine: The consensus engine.
-        application: The application. The load generator supports only "kv"; see also `EtcdApplication`.
+        application: The application's name or file. The load generator supports only "kv", and `EtcdApplication`.
         config: Extra YAML for the cluster configuration.
     """
 
@@ -136,8 +139,12 @@ class PaxosTwisted(WireSystem):
     def encode_read(self, key: str) -> bytes:
         return msgspec.msgpack.encode(Get(key))
 
+    def create_config(self, directory: Path) -> None:
+        """Create the configuration of a cluster like this one in `directory`."""
+        run_program([*self.python, "-c", CREATE_CLUSTER, str(directory), json.dumps(self._options)])
+
     def _prepare(self) -> Iterable[int]:
-        run_program([*self.python, "-c", CREATE_CLUSTER, str(self._directory), json.dumps(self._options)])
+        self.create_config(self._directory)
         config = LocalCluster(self._directory).config
         document: Any = parse_yaml(config.text)[0]
         for entry in document["nodes"]:

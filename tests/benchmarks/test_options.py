@@ -9,21 +9,21 @@ from benchmarks.__main__ import cli
 
 
 @pytest.mark.parametrize("seconds", ["0", "-1", "nan", "inf"])
-@pytest.mark.parametrize("name", ["run", "goals", "large-state"])
+@pytest.mark.parametrize("name", ["run", "features", "large-state"])
 def test_duration_must_be_positive_and_finite(name: str, seconds: str) -> None:
     assert_rejected(name, "--seconds", seconds)
 
 
 @pytest.mark.parametrize(
     ("name", "option"),
-    [("goals", "--rounds"), ("run", "--rounds"), ("fairness", "--turns")],
+    [("features", "--rounds"), ("run", "--rounds"), ("fairness", "--turns")],
 )
 def test_zero_repetitions_are_rejected(name: str, option: str) -> None:
     assert_rejected(name, option, "0")
 
 
 def test_baseline_needs_an_environment(tmp_path: Path) -> None:
-    assert_rejected("goals", "--baseline", str(tmp_path))
+    assert_rejected("features", "--baseline", str(tmp_path))
 
 
 def assert_rejected(command: str, option: str, value: str) -> None:
