@@ -6,7 +6,7 @@ decoding it afterward gives the error.
 """
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from msgspec import NODEFAULT, inspect
@@ -15,9 +15,13 @@ from paxos_twisted.statemachine.values.shapes import MAPPING_TYPES, can_hold, fi
 
 _Converter = Callable[[inspect.Type, Any], Any]
 
+_CONTAINERS: Final = frozenset((list, dict))
+
 
 def add_field_names(info: inspect.Type, value: Any) -> Any:
     """Replace each array that stands for a record with an object."""
+    if type(value) not in _CONTAINERS:
+        return value
     info = _select(info, value)
     if not (is_positional(info) and isinstance(value, list)):
         return _convert_parts(info, value, add_field_names)
@@ -34,6 +38,8 @@ def remove_field_names(info: inspect.Type, value: Any) -> Any:
     Raises:
         ValueError: An object has a field that its record lacks, or lacks one that precedes another.
     """
+    if type(value) not in _CONTAINERS:
+        return value
     info = _select(info, value)
     if not is_positional(info):
         return _convert_parts(info, value, remove_field_names)
@@ -60,20 +66,25 @@ def decode_named(text: bytes, annotation: Any, info: inspect.Type) -> Any:
     Raises:
         msgspec.DecodeError: The JSON does not match the type, or has a field that would be dropped.
     """
-    value = msgspec.json.decode(text)
-    try:
-        positional = remove_field_names(info, value)
-    except ValueError as error:
-        raise msgspec.ValidationError(str(error)) from None
-    # Converting the numbers twice could round them.
-    decoded = msgspec.json.decode(text if positional == value else msgspec.json.encode(positional), type=annotation)
-    if problem := find_excess(info, positional):
+    if b"{" in text:
+        value = msgspec.json.decode(text)
+        try:
+            positional = remove_field_names(info, value)
+        except ValueError as error:
+            raise msgspec.ValidationError(str(error)) from None
+        if positional != value:  # Otherwise, converting the numbers twice could only round them.
+            text = msgspec.json.encode(positional)
+    decoded = msgspec.json.decode(text, type=annotation)
+    # The search for a dropped field is slow, and pointless if the value encodes to the same text again.
+    if msgspec.json.encode(decoded) != text and (problem := find_excess(info, msgspec.json.decode(text))):
         raise msgspec.ValidationError(problem)
     return decoded
 
 
 def _order_fields(record: Any, named: dict[str, Any]) -> list[Any]:
     names = [field.name for field in record.fields]
+    if list(named) == names:
+        return list(named.values())
     if unknown := [name for name in named if name not in (*names, getattr(record, "tag_field", None))]:
         raise ValueError(f"{record.cls.__name__} has no field {unknown[0]!r}")
     while names and names[-1] not in named:  # Decoding supplies these defaults, or reports that there are none.
