@@ -14,7 +14,9 @@ from sphinx.application import Sphinx
 from sphinx.pycode import ModuleAnalyzer
 
 from paxos_twisted import __version__
+from paxos_twisted.cli.main import cli as paxosctl
 from paxos_twisted.server.options import Options
+from paxos_twisted_lab.commands.main import cli as paxoscluster
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 
 DOCS_DIR = Path(__file__).resolve().parent
@@ -194,5 +196,7 @@ def setup(app: Sphinx) -> None:
     app.connect("html-collect-pages", render_sources)
     app.connect("missing-reference", resolve_short_name)
     app.connect("warn-missing-reference", needs_no_link)
+    for program in paxosctl, paxoscluster:
+        program.load_commands()
     for section in ("description", "options", "epilog"):
         app.connect(f"sphinx-click-process-{section}", escape_help)

@@ -7,8 +7,10 @@ from pathlib import Path
 
 import click
 import pytest
+from click.testing import CliRunner
 
-from paxos_twisted_lab.commands.main import LAZY_COMMANDS, cli
+from paxos_twisted.cli.main import cli as paxosctl
+from paxos_twisted_lab.commands.main import cli as paxoscluster
 
 pytestmark = pytest.mark.stage("checks")
 
@@ -91,6 +93,18 @@ def test_single_command_loads_no_framework() -> None:
     assert not {"twisted", "asyncio", "rich"} & list_imports("bankclient", arguments, '"timeout"')
 
 
-def test_summaries_of_lazy_commands_match_their_help() -> None:
-    for name, (_, summary) in LAZY_COMMANDS.items():
+def test_help_of_paxosctl_loads_no_state_machine() -> None:
+    assert not {"paxos_twisted.statemachine", "sqlite3", "rich"} & list_imports("paxosctl", "--help", "Usage: paxosctl")
+
+
+@pytest.mark.parametrize(
+    ("cli", "typo", "name"), [(paxosctl, "bakup", "backup"), (paxoscluster, "failovr", "failover")]
+)
+def test_lazy_command_is_suggested_for_a_typo(cli, typo: str, name: str) -> None:
+    assert f"'{name}'" in CliRunner().invoke(cli, [typo]).output
+
+
+@pytest.mark.parametrize("cli", [paxosctl, paxoscluster])
+def test_summaries_of_lazy_commands_match_their_help(cli) -> None:
+    for name, (_, summary) in cli.lazy_commands.items():
         assert cli.get_command(click.Context(cli), name).get_short_help_str(200) == summary

@@ -12,11 +12,12 @@ from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.internet.task import deferLater, react
 from twisted.internet.threads import deferToThread
 
-from paxos_twisted.admin.admin_client import TIMEOUT_S, AdminClient, NodeError, make_admin_clients, query_all
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, make_admin_clients, query_all
 from paxos_twisted.checker.failover.model import Event
 from paxos_twisted.cli.trace import NodeRecordings, fetch_recordings, render_recording
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.clock import monotonic_reactor, to_wall_time_ns
+from paxos_twisted.common.limits import ADMIN_TIMEOUT_S
 from paxos_twisted.common.process import tune_garbage_collection
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
@@ -40,7 +41,7 @@ class ExperimentInterruptedError(Exception):
 class LiveBackend:
     """The part of `paxos_twisted_lab.backend.Backend` that needs only client and admin API access."""
 
-    def __init__(self, config: Config, directory: Path, timeout_s: float = TIMEOUT_S) -> None:
+    def __init__(self, config: Config, directory: Path, timeout_s: float = ADMIN_TIMEOUT_S) -> None:
         """Create the backend. `timeout_s` applies to each admin API request."""
         self.config = config
         self.directory = directory

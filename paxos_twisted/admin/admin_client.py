@@ -15,6 +15,7 @@ lazy from http import client as http_client
 import msgspec
 
 from paxos_twisted.common.address import Address
+from paxos_twisted.common.limits import ADMIN_TIMEOUT_S
 from paxos_twisted.common.principal import AuthenticationError
 from paxos_twisted.common.resolver import connect
 from paxos_twisted.common.sanitize import escape_control_chars, escape_strings
@@ -34,9 +35,6 @@ from paxos_twisted.security.identity import (
     load_client_identity,
 )
 from paxos_twisted.statemachine.settings import ReplicatedSettings
-
-TIMEOUT_S: Final = 2.0
-"""Default request timeout. A healthy node responds within milliseconds; a paused node never does."""
 
 RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
 """Maximum number of bytes read from a non-streaming response."""
@@ -345,7 +343,7 @@ class AdminClient:
         self,
         node: NodeId,
         address: Address | None,
-        timeout_s: float = TIMEOUT_S,
+        timeout_s: float = ADMIN_TIMEOUT_S,
         identity: Identity | CallerIdentity | None = None,
         tunnel: Mapping[Address, Address] | None = None,
     ) -> None:
@@ -523,7 +521,7 @@ def make_caller_identity(config: Config) -> CallerIdentity | None:
 
 
 def make_admin_clients(
-    config: Config, timeout_s: float = TIMEOUT_S, identity: Identity | CallerIdentity | None = None
+    config: Config, timeout_s: float = ADMIN_TIMEOUT_S, identity: Identity | CallerIdentity | None = None
 ) -> dict[NodeId, AdminClient]:
     """Create a client for each configured node. `identity` defaults to the current user's."""
     caller = identity or make_caller_identity(config)

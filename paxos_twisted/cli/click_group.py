@@ -45,7 +45,7 @@ class ProgramGroup(HintingGroup):
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the sorted names of all commands, including lazy ones."""
-        return sorted([*super().list_commands(ctx), *self.lazy_commands])
+        return sorted({*super().list_commands(ctx), *self.lazy_commands})
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Return the named command, importing it if necessary, or None if it is unknown."""
@@ -55,6 +55,20 @@ class ProgramGroup(HintingGroup):
         loaded = getattr(import_module(module), command)
         assert isinstance(loaded, click.Command)
         return loaded
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        try:
+            return super().resolve_command(ctx, args)
+        except click.NoSuchCommand:  # Click would suggest only the commands that are not lazy.
+            raise click.NoSuchCommand(args[0], possibilities=self.list_commands(ctx), ctx=ctx) from None
+
+    def load_commands(self) -> None:
+        """Import the lazy commands into `commands`, which is all that a documentation generator looks at."""
+        for name in self.lazy_commands:
+            if command := self.get_command(click.Context(self), name):
+                self.commands[name] = command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         self._make_outline().format_commands(ctx, formatter)

@@ -11,10 +11,15 @@ from typing import Any, Final, NoReturn
 
 import click
 import msgspec
-from rich.text import Text
+lazy from rich.text import Text
 
-from paxos_twisted.admin.admin_client import (
-    TIMEOUT_S,
+from paxos_twisted.common.click_support import output_options
+from paxos_twisted.common.limits import ADMIN_TIMEOUT_S
+from paxos_twisted.common.parsing import parse_duration
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.common.user_path import UserPath
+from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, AmbiguousClusterError, find_config
+lazy from paxos_twisted.admin.admin_client import (
     AdminClient,
     CallerIdentity,
     MemberStatus,
@@ -25,16 +30,10 @@ from paxos_twisted.admin.admin_client import (
     make_admin_clients,
     make_caller_identity,
 )
-from paxos_twisted.admin.consistency_check import Statuses
-from paxos_twisted.common.address import parse_address
-from paxos_twisted.common.click_support import output_options
-from paxos_twisted.common.console import make_console
-from paxos_twisted.common.parsing import parse_duration
-from paxos_twisted.common.types import NodeId
-from paxos_twisted.common.user_path import UserPath
-from paxos_twisted.config.config import Config, ConfigError, load
-from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, AmbiguousClusterError, find_config
-from paxos_twisted.consensus.registry import ENGINES
+lazy from paxos_twisted.admin.consistency_check import Statuses
+lazy from paxos_twisted.common.address import parse_address
+lazy from paxos_twisted.common.console import make_console
+lazy from paxos_twisted.config.config import Config, ConfigError, load
 
 EXIT_OK: Final = 0
 EXIT_FAILED: Final = 1
@@ -80,18 +79,12 @@ class DurationType(click.ParamType[float]):
             self.fail(str(error), param, ctx)
 
 
-new_engine_option: Final = click.option(
-    "--engine",
-    type=click.Choice(list(ENGINES)),
-    help="Default: multipaxos, or primary-backup without a quorum for an auction with the lab profile.",
-)
-"""The `--engine` option of the commands that generate a configuration. Its default is None."""
-
-
 def global_options[Function: Callable[..., Any]](function: Function) -> Function:
     """Add --config, --output and --timeout, which are accepted before or after the command name."""
     for option in (
-        click.option("--timeout", type=DurationType(), help=f"Request timeout per node. Default: {TIMEOUT_S:g}s."),
+        click.option(
+            "--timeout", type=DurationType(), help=f"Request timeout per node. Default: {ADMIN_TIMEOUT_S:g}s."
+        ),
         output_options("Output format. Default: table."),
         click.option(
             "--config",
@@ -138,7 +131,7 @@ class GlobalOptions:
     @property
     def timeout_s(self) -> float:
         """The request timeout per node."""
-        return float(self._values.get("timeout", TIMEOUT_S))
+        return float(self._values.get("timeout", ADMIN_TIMEOUT_S))
 
     def config_path(self) -> Path:
         """Return the path of the cluster configuration.

@@ -11,10 +11,10 @@ from paxos_twisted.cli.command_line import (
     GlobalOptions,
     exit_with_problems,
     fail,
-    new_engine_option,
     pass_options,
     print_json,
 )
+from paxos_twisted.cli.engine_option import new_engine_option
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import NODES_MAX
 from paxos_twisted.common.output_file import STANDARD_STREAM, replace_file

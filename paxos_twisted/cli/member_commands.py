@@ -10,7 +10,6 @@ import click
 from rich.table import Table
 
 from paxos_twisted.admin.admin_client import (
-    TIMEOUT_S,
     AdminClient,
     MemberStatus,
     NodeError,
@@ -46,6 +45,7 @@ from paxos_twisted.cli.tables import format_elapsed, print_uncropped
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.console import make_console
 from paxos_twisted.common.format_version import describe_incompatibility
+from paxos_twisted.common.limits import ADMIN_TIMEOUT_S
 from paxos_twisted.common.resolver import connect
 from paxos_twisted.common.socket_errors import describe_socket_error
 from paxos_twisted.common.time_format import format_time
@@ -567,7 +567,7 @@ def _check_addresses(running: list[MemberStatus], old_members: list[MemberStatus
     errors = {}
     for member in running if any(member not in old_members for member in running) else ():
         try:
-            connect(parse_address(member.address), TIMEOUT_S).close()
+            connect(parse_address(member.address), ADMIN_TIMEOUT_S).close()
         except OSError as error:
             errors[member] = describe_socket_error(error)
     for member, reason in errors.items():

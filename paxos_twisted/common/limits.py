@@ -450,6 +450,9 @@ HTTP_REQUEST_TIMEOUT_S: Final = 10.0
 HTTP_RESPONSE_TIMEOUT_S: Final = 10.0
 """Time within which an HTTP client must read the response."""
 
+ADMIN_TIMEOUT_S: Final = 2.0
+"""Default timeout of an admin request. A healthy node responds within milliseconds; a paused node never does."""
+
 EPAXOS_INFLIGHT_MAX: Final = 1024
 """Maximum number of unexecuted instances led by one EPaxos replica. Further commands are queued and batched."""
 

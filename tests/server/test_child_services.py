@@ -8,8 +8,9 @@ from unittest.mock import Mock
 import pytest
 from twisted.internet.defer import Deferred, maybeDeferred
 
-from paxos_twisted.admin.admin_client import TIMEOUT_S, AdminClient
+from paxos_twisted.admin.admin_client import AdminClient
 from paxos_twisted.apps.bank.state_machine import Bank
+from paxos_twisted.common.limits import ADMIN_TIMEOUT_S
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.replica.fail_stop import FailStopDriver
@@ -139,4 +140,4 @@ def test_status_queries_use_short_timeout_and_skip_unreachable_peers(config: Con
         return make_peer_client(None, peer, timeout_s)
 
     assert PeerFetcher(NODE, config.shared, make_client).execute(QueryPeers([Peer(NodeId(2))])) == []
-    assert timeouts == [TIMEOUT_S]
+    assert timeouts == [ADMIN_TIMEOUT_S]

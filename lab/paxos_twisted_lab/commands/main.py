@@ -19,7 +19,8 @@ from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES, is_availab
 from paxos_twisted.apps.cli_option import application_option
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.click_group import ProgramGroup
-from paxos_twisted.cli.command_line import EXIT_CODES_HELP, EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN, fail, new_engine_option
+from paxos_twisted.cli.command_line import EXIT_CODES_HELP, EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN, fail
+from paxos_twisted.cli.engine_option import new_engine_option
 from paxos_twisted.cli.tables import render_cluster_status
 from paxos_twisted.common.console import make_console
 from paxos_twisted.common.principal import OPERATOR

@@ -23,7 +23,6 @@ from types import TracebackType
 from typing import Final, Self, Unpack
 
 from paxos_twisted.admin.admin_client import (
-    TIMEOUT_S,
     NodeError,
     NodeStatus,
     NodeUnreachableError,
@@ -32,6 +31,7 @@ from paxos_twisted.admin.admin_client import (
     make_admin_clients,
 )
 from paxos_twisted.admin.consistency_check import is_available
+from paxos_twisted.common.limits import ADMIN_TIMEOUT_S
 from paxos_twisted.common.ownership import check_not_planted
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.certificates import ensure_certificates
@@ -246,7 +246,7 @@ class LocalCluster:
     def statuses(self) -> dict[NodeId, NodeStatus | NodeError]:
         """Return each node's status or error. Exited and paused nodes are reported as unreachable without a request."""
         for api in self.apis.values():
-            api.timeout_s = TIMEOUT_S * load_factor()
+            api.timeout_s = ADMIN_TIMEOUT_S * load_factor()
         states = {node: self.state(node) for node in self.members}
         responses = fetch_statuses({node: self.apis[node] for node, state in states.items() if state == RUNNING})
         errors = {node: NodeUnreachableError(f"process {state}") for node, state in states.items()}

@@ -10,7 +10,8 @@ from typing import Any
 
 import msgspec
 
-from paxos_twisted.admin.admin_client import TIMEOUT_S, NodeStatus
+from paxos_twisted.admin.admin_client import NodeStatus
+from paxos_twisted.common.limits import ADMIN_TIMEOUT_S
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, load
 from paxos_twisted.config.yaml_loader import parse_yaml
@@ -36,7 +37,7 @@ def paxosctl(config: Path, *args: object, versions_ahead: int = 0) -> str:
         else ""
     )
     program = [*make_python_command(), "-c", f"{preamble}from paxos_twisted.cli.main import main; main()"]
-    program += [f"--config={config}", f"--timeout={TIMEOUT_S * load_factor():.0f}s"]
+    program += [f"--config={config}", f"--timeout={ADMIN_TIMEOUT_S * load_factor():.0f}s"]
     timeout_s = OPERATION_TIMEOUT_S * load_factor()
     try:
         result = subprocess.run(

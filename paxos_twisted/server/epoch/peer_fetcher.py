@@ -5,10 +5,11 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from paxos_twisted.admin.admin_client import TIMEOUT_S, AdminClient, NodeError, NodeStatus, fetch_statuses
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeStatus, fetch_statuses
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.format_version import OLDEST_FORMAT, describe_incompatibility
+from paxos_twisted.common.limits import ADMIN_TIMEOUT_S
 from paxos_twisted.common.portability import release_free_memory
 from paxos_twisted.common.types import NO_NODE, NodeId, Role, StateStatus
 from paxos_twisted.config.config import ClusterSettings, Config, describe_mismatch
@@ -89,7 +90,7 @@ class PeerFetcher:
             return RequestError(str(error))
 
     def _query(self, peers: Sequence[Peer]) -> list[PeerReport]:
-        statuses = fetch_statuses({peer.node: self._make_client(peer, TIMEOUT_S) for peer in peers})
+        statuses = fetch_statuses({peer.node: self._make_client(peer, ADMIN_TIMEOUT_S) for peer in peers})
         return [
             PeerReport(
                 peer,
