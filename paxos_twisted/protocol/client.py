@@ -215,6 +215,10 @@ class Watch(msgspec.Struct, array_like=True, tag=21, frozen=True, gc=False, forb
     cursor: WatchCursor
 
 
+class OpenWatch(Watch, tag=23, frozen=True):
+    """A `Watch` that continues until a reply is the last. Only a node that has sent a `Changes.start` accepts it."""
+
+
 class Changes(msgspec.Struct, array_like=True, tag=22, frozen=True):
     """A reply to `Watch`."""
 
@@ -226,6 +230,10 @@ class Changes(msgspec.Struct, array_like=True, tag=22, frozen=True):
     reason: str = ""
     """Error code: "compacted", "invalid", "limit", or "forbidden" according to this node's state, which may lag."""
     text: str = ""
+    start: WatchCursor | None = None
+    """The cursor of the previous reply, or else of the request. It reveals a reply that was lost or repeated."""
+    is_last: bool = False
+    """Whether the node has ended the watch with these events. Without a `start`, any events end it."""
 
 
 _REQUEST_BATCH_PREFIX = b"\x92\x0d"

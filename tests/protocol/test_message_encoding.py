@@ -23,6 +23,7 @@ from paxos_twisted.protocol.client import (
     Events,
     MembershipUpdate,
     NoLeader,
+    OpenWatch,
     OpReply,
     OutcomeUnknown,
     ProtocolError,
@@ -123,8 +124,12 @@ GOLDEN = [
     ),
     pytest.param(EnableForwarding(), EnableForwarding, "91 14", id="EnableForwarding"),
     pytest.param(Watch(1, b"a", b"", (5, 0)), Watch, "95 15 01 c4 01 61 c4 00 92 05 00", id="Watch"),
+    pytest.param(OpenWatch(1, b"a", b"", (5, 0)), OpenWatch, "95 17 01 c4 01 61 c4 00 92 05 00", id="OpenWatch"),
     pytest.param(
-        Changes(1, (6, 0), ((b"a", None, 5),)), Changes, "96 16 01 92 06 00 91 93 c4 01 61 c0 05 a0 a0", id="Changes"
+        Changes(1, (6, 0), ((b"a", None, 5),), start=(5, 0)),
+        Changes,
+        "98 16 01 92 06 00 91 93 c4 01 61 c0 05 a0 a0 92 05 00 c2",
+        id="Changes",
     ),
     pytest.param(
         Events("hall", 17, 3, (ChatMessage(bytes(16), 5, "a", "b"),), 2, 1),

@@ -180,6 +180,8 @@ class NodeConnection:
             identity: The TLS credentials, or None for plaintext.
         """
         self.address = address
+        self.keeps_watches_open = False
+        """Whether the node has shown that it accepts `OpenWatch`, which version 0.6.0 would refuse."""
         self.welcome: ClientWelcome | UserWelcome | None = None
         self.rejection: HandshakeRejected | None = None
         self.protocol_error = ""

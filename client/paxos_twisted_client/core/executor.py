@@ -1,20 +1,19 @@
 """Library calls, each of which ends with a result or an exception within one deadline."""
 
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from paxos_twisted.protocol.client import WatchCursor
 from paxos_twisted_client.core.call import BaseCall
 from paxos_twisted_client.core.connection import NS_PER_S
 from paxos_twisted_client.core.incarnation import RECOVERED, describe_recovery
 from paxos_twisted_client.core.interfaces import Timer
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import FAILED, OK, Request, Session, WindowFullError
-from paxos_twisted_client.core.subscription import Subscriber, make_subscription_error
 from paxos_twisted_client.core.subscription_pools import SubscriptionPools
 from paxos_twisted_client.core.topic_feed import EventsCall, TopicFeed
+from paxos_twisted_client.core.watch_feed import WatchCall, WatchFeeds
 from paxos_twisted_client.exceptions import (
     ClusterRecoveredError,
     OutcomeUnknownError,
@@ -43,20 +42,6 @@ class OperationCall(BaseCall):
         """Observe a completed request. This class does not keep it, which would create a reference cycle."""
 
 
-class WatchCall(EventsCall):
-    """A call that waits for the next changes in a key range. Its result is (cursor, events)."""
-
-    def __init__(
-        self, key: bytes, range_end: bytes, cursor: WatchCursor, incarnation: str, open_revision: int = 0
-    ) -> None:
-        super().__init__("", 0, incarnation)
-        self.range = key, range_end
-        self.cursor = cursor
-        """The point from which to continue. It also advances while there are no events."""
-        self.open_revision = open_revision
-        """A revision that the caller has received in part, or 0. The call also ends once the cursor has passed it."""
-
-
 class SleepCall(BaseCall):
     """A call that only waits."""
 
@@ -80,6 +65,7 @@ class RequestExecutor:
         self._sleeping: dict[SleepCall, Timer] = {}
         self._subscription_pools = SubscriptionPools(pool)
         self._feeds: dict[tuple[str, str], TopicFeed] = {}  # By topic and incarnation.
+        self._watches = WatchFeeds(pool)
         self._is_closed = False
 
     def start(self, call: Call, started_ns: int) -> None:
@@ -91,7 +77,7 @@ class RequestExecutor:
         elif isinstance(call, SleepCall):
             self._sleeping[call] = self.pool.call_later(call.delay_s, self._wake, call)
         elif isinstance(call, WatchCall):
-            self._watch(call)
+            self._watches.start(call)
         elif isinstance(call, EventsCall):
             self._fetch_events(call)
         elif self.pool.incarnations.is_unreported and not call.is_background:
@@ -125,6 +111,7 @@ class RequestExecutor:
             call, timer = self._sleeping.popitem()
             timer.cancel()
             call.finish(error=make_closed_error())
+        self._watches.close()
         self._subscription_pools.close(on_closed)
 
     def _wake(self, call: SleepCall) -> None:
@@ -193,19 +180,3 @@ class RequestExecutor:
         if key not in self._feeds:
             self._feeds[key] = TopicFeed(*key, self._subscription_pools, partial(self._feeds.pop, key))
         self._feeds[key].add(call)
-
-    def _watch(self, call: WatchCall) -> None:
-        def on_changes(cursor: WatchCursor, events: Sequence[Any]) -> None:
-            call.incarnation = watch.incarnation
-            call.cursor = cursor
-            if events or 0 < call.open_revision < cursor[0]:
-                watch.close()
-                call.finish((cursor, events))
-
-        def on_error(reason: str, text: str) -> None:
-            call.finish(error=make_subscription_error(reason, text))
-
-        timeout_s = call.timeout_s or self.pool.timeouts.request_s
-        subscriber = Subscriber(on_changes, None, on_error, timeout_s, call.incarnation)
-        watch = self.pool.watch(*call.range, call.cursor, subscriber)
-        call.on_cancel = lambda _: watch.close()

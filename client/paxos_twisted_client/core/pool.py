@@ -45,6 +45,7 @@ from paxos_twisted.protocol.client import (
     Events,
     MembershipUpdate,
     NoLeader,
+    OpenWatch,
     OutcomeUnknown,
     Redirect,
     RequestRejected,
@@ -269,9 +270,11 @@ class Pool:
         request = Subscribe(topic, start, next(self._subscription_ids))
         return self._add_subscription(Subscription(self._route, self._io, request, subscriber, self.subscriptions.pop))
 
-    def watch(self, key: bytes, range_end: bytes, cursor: WatchCursor, subscriber: Subscriber) -> Subscription:
-        """Wait for the next changes in a key range, across failovers. See `RangeWatch`."""
-        request = Watch(next(self._subscription_ids), key, range_end, cursor)
+    def watch(
+        self, key: bytes, range_end: bytes, cursor: WatchCursor, subscriber: Subscriber, *, stays_open: bool = False
+    ) -> Subscription:
+        """Wait for the next changes in a key range, across failovers. See `RangeWatch` and `OpenWatch`."""
+        request = (OpenWatch if stays_open else Watch)(next(self._subscription_ids), key, range_end, cursor)
         return self._add_subscription(RangeWatch(self._route, self._io, request, subscriber, self.subscriptions.pop))
 
     def _add_subscription(self, subscription: Subscription) -> Subscription:

@@ -7,8 +7,6 @@ duplicates events. A lagging node sends the events once it has applied them.
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from msgspec.structs import replace
-
 from paxos_twisted.protocol.client import Changes, Events, Subscribe, Unsubscribe, Watch, format_subscription_denial
 from paxos_twisted_client.core.connection import NodeConnection
 from paxos_twisted_client.core.incarnation import RECOVERED, describe_recovery
@@ -233,10 +231,10 @@ class Subscription:
 
 
 class RangeWatch(Subscription):
-    """A wait for the next changes in a key range. Create one with `Pool.watch`.
+    """A watch of a key range. Create one with `Pool.watch`.
 
-    `on_events` receives the new cursor and the events, and must close the watch if there are any. All cursors that one
-    watch sends therefore lead to the same next event, so that no reply can cause a gap or a duplicate.
+    `on_events` receives the new cursor and the events. If the watch is closed by then, nothing more will come, and the
+    subscriber must open another one from that cursor.
     """
 
     def __init__(
@@ -244,13 +242,28 @@ class RangeWatch(Subscription):
     ) -> None:
         super().__init__(route, io, Subscribe("", 0, request.id), subscriber, on_close)
         self._request = request
+        self._cursor = request.cursor
 
     def _make_request(self) -> Watch:
-        return self._request
+        assert self.connection is not None
+        request = self._request
+        kind = type(request) if self.connection.keeps_watches_open else Watch
+        return kind(request.id, request.key, request.range_end, self._cursor)
 
-    def _deliver(self, events: Changes, was_requested: bool) -> None:
-        if events.reason:
-            self.fail(events.reason, events.text)
-        else:
-            self._request = replace(self._request, cursor=max(self._request.cursor, events.cursor))
-            self._run_callback(self._subscriber.on_events, self._request.cursor, events.events)
+    def _deliver(self, changes: Changes, was_requested: bool) -> None:
+        if changes.reason:
+            self.fail(changes.reason, changes.text)
+            return
+        if changes.start is not None and self.connection is not None:
+            self.connection.keeps_watches_open = True
+        events = changes.events
+        if changes.start in (None, self._cursor):
+            self._cursor = max(self._cursor, changes.cursor)
+            if changes.is_last or (events and changes.start is None):
+                self.close()
+        elif changes.cursor <= self._cursor and not changes.is_last:
+            return  # This reply is a duplicate.
+        else:  # A reply was lost, or this one overlaps an earlier one. Its events could leave a gap or repeat others.
+            events = ()
+            self.close()
+        self._run_callback(self._subscriber.on_events, self._cursor, events)

@@ -11,8 +11,8 @@ lazy from twisted.internet.defer import Deferred
 
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted_client.client import BaseClient
-from paxos_twisted_client.core.executor import WatchCall
 from paxos_twisted_client.core.incarnation import describe_recovery
+from paxos_twisted_client.core.watch_feed import WatchCall
 from paxos_twisted_client.etcd.cancellation import KeepCancellation
 from paxos_twisted_client.etcd.coordination import Acquisition, Lease, Lock, Mutex, Once, check_lock_options, check_ttl
 from paxos_twisted_client.etcd.election import Election
@@ -538,9 +538,10 @@ class EtcdClient[Runner: AnyRunner](BaseClient[Runner]):
 
     async def _iter_changes(self, keys: KeyRange, start_revision: int, incarnation: str) -> AsyncIterator[Event]:
         cursor = start_revision, 0
+        consumer = object()
         while True:
-            call = await wait_for_changes(self.runner.perform, WatchCall(*keys, cursor, incarnation))
-            cursor, events = call.result
+            call = WatchCall(*keys, cursor, incarnation, consumer=consumer)
+            cursor, events = (await wait_for_changes(self.runner.perform, call)).result
             for key, value, revision in events:
                 self._check_incarnation(incarnation)
                 yield Event(decode_key(key), value, revision)
@@ -549,10 +550,11 @@ class EtcdClient[Runner: AnyRunner](BaseClient[Runner]):
         self, keys: KeyRange, start_revision: int, incarnation: str
     ) -> AsyncIterator[list[Event]]:
         cursor = start_revision, 0
+        consumer = object()
         incomplete: list[Event] = []  # A reply can end in the middle of a large transaction.
         while True:
             # The rest of that transaction may concern other keys, so the call must not wait for a further event.
-            call = WatchCall(*keys, cursor, incarnation, incomplete[0].revision if incomplete else 0)
+            call = WatchCall(*keys, cursor, incarnation, incomplete[0].revision if incomplete else 0, consumer=consumer)
             cursor, changes = (await wait_for_changes(self.runner.perform, call)).result
             events = incomplete + [Event(decode_key(key), value, revision) for key, value, revision in changes]
             incomplete = []

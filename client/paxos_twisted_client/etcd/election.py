@@ -5,8 +5,8 @@ from contextlib import suppress
 from typing import Any
 
 from paxos_twisted.apps.etcd import operations as ops
-from paxos_twisted_client.core.executor import WatchCall
 from paxos_twisted_client.core.incarnation import IncarnationTracker
+from paxos_twisted_client.core.watch_feed import WatchCall
 from paxos_twisted_client.etcd.coordination import Mutex, check_lock_options
 from paxos_twisted_client.etcd.queue import Execute, find_first, read_queue
 from paxos_twisted_client.etcd.requests import execute_until_done, make_range, wait_for_changes

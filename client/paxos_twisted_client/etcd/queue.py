@@ -16,8 +16,8 @@ from msgspec.structs import replace
 
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.apps.etcd.locks import describe_contender, find_lock_name, make_lock_key
-from paxos_twisted_client.core.executor import WatchCall
 from paxos_twisted_client.core.tasks import perform
+from paxos_twisted_client.core.watch_feed import WatchCall
 from paxos_twisted_client.etcd.keeper import LeaseKeeper
 from paxos_twisted_client.etcd.requests import (
     RETRY_DELAY_S,

@@ -6,7 +6,8 @@ from typing import Any, Final
 
 from paxos_twisted.apps.etcd import errors
 from paxos_twisted.apps.etcd import operations as ops
-from paxos_twisted_client.core.executor import Call, OperationCall, SleepCall, WatchCall
+from paxos_twisted_client.core.executor import Call, OperationCall, SleepCall
+from paxos_twisted_client.core.watch_feed import WatchCall
 from paxos_twisted_client.exceptions import LeaseLostError, OutcomeUnknownError, PaxosError, make_rejection
 
 Perform = Callable[[Call], Awaitable[None]]
@@ -84,7 +85,7 @@ async def wait_for_changes(perform: Perform, call: WatchCall) -> WatchCall:
             await sleep(perform, RETRY_DELAY_S)
         else:
             await _back_off(perform, call.error)
-        call = WatchCall(*call.range, call.cursor, call.incarnation, call.open_revision)
+        call = WatchCall(*call.range, call.cursor, call.incarnation, call.open_revision, consumer=call.consumer)
 
 
 async def _back_off(perform: Perform, error: Exception) -> None:

@@ -14,6 +14,7 @@ from paxos_twisted.common.limits import (
 )
 from paxos_twisted.protocol.client import (
     EnableForwarding,
+    OpenWatch,
     ReadRequest,
     ReadRequestBatch,
     RequestBatch,
@@ -76,7 +77,7 @@ class RequestCodec:
         if get_topics(application) is not None:
             frame_type |= Subscribe | Unsubscribe
         if isinstance(application, Watchable):
-            frame_type |= Watch | Unsubscribe
+            frame_type |= Watch | OpenWatch | Unsubscribe
         self.frame_type = frame_type
         """The union of the message types that clients may send."""
         self._decode = msgspec.msgpack.Decoder(frame_type).decode

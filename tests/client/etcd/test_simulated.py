@@ -28,7 +28,7 @@ from paxos_twisted_client import (
     RejectedError,
     UnavailableError,
 )
-from paxos_twisted_client.core.executor import WatchCall
+from paxos_twisted_client.core.watch_feed import WatchCall
 from paxos_twisted_client.etcd import Compare, Delete, Get, Lock, Put, periods
 from paxos_twisted_client.etcd.cancellation import KeepCancellation
 from paxos_twisted_client.etcd.coordination import Launch, check_lock_options
@@ -696,6 +696,7 @@ async def test_watcher_sees_whole_transactions(sim: Simulation, store: Store) ->
     await store.transaction(success=[*(Put(f"k/{index}", large) for index in range(3)), Put("other", "")])
     assert [len(events) for events in await take(transactions, 2)] == [5, 3]
     assert [len(state) for state in await take(states, 2)] == [5, 5]
+    await sim.sleep(1)  # A consumer that returns sooner finds its changes in the client.
     await store.delete("k/0")
     await store.execute(ops.Compact(await store.put("k/new", "")))
     assert sorted(await anext(states)) == ["k/1", "k/2", "k/3", "k/4", "k/new"]

@@ -1,7 +1,8 @@
 """Watches on the native client port.
 
-A watch ends with its first frame of events, and the client asks for more once it has consumed them. A slow consumer
-therefore needs no buffer on either side, and does not delay the lease renewals on its connection.
+A watch stays open only while each frame brings it up to date. Otherwise it ends, and the client asks for more once it
+has consumed the frame. A backlog therefore needs no buffer on either side, and does not delay the lease renewals on
+its connection.
 """
 
 from collections.abc import Callable
@@ -13,7 +14,7 @@ from paxos_twisted.apps.etcd.errors import PERMISSION_DENIED, Code
 from paxos_twisted.apps.etcd.state_machine import Etcd
 from paxos_twisted.common.limits import SUBSCRIPTION_BUFFER_BYTES
 from paxos_twisted.common.types import NO_NODE
-from paxos_twisted.protocol.client import Changes, Unsubscribe, Watch
+from paxos_twisted.protocol.client import Changes, OpenWatch, Unsubscribe, Watch, WatchCursor
 from paxos_twisted.server.clients.events import EventContext, Subscriber
 from paxos_twisted.server.etcd.lock_reports import report_expiries
 from paxos_twisted.server.etcd.watches.history import Event, HistoryReader
@@ -22,6 +23,7 @@ from paxos_twisted.server.etcd.watches.hub import (
     SHARE_COST,
     TOO_MANY_WATCHERS,
     BaseWatchStream,
+    StreamResources,
     Watcher,
     WatchHub,
 )
@@ -62,20 +64,34 @@ class _NativeStream(BaseWatchStream):
 
     call: _NativeCall
 
+    def __init__(self, call: _NativeCall, user_id: int, resources: StreamResources) -> None:
+        super().__init__(call, user_id, resources)
+        self._cursors: dict[int, WatchCursor] = {}  # The cursor of each watch's latest reply.
+        self._staying_open: set[int] = set()
+
     def on_watch(self, request: Watch) -> None:
         if (watcher := self._watchers.get(request.id)) is not None:
             # Without this progress, the cursor of a quiet range would be compacted before the next failover.
             is_current = watcher in watcher.range.idle
-            self.call.send(Changes(request.id, (self._dispatcher.revision + 1, 0) if is_current else request.cursor))
+            self._send_progress(request.id, (self._dispatcher.revision + 1, 0) if is_current else (0, 0))
         elif (failure := self._check_range(request.key, request.range_end)) is not None:
             self.call.send(Changes(request.id, request.cursor, (), _REASONS[failure], failure.message))
         else:
             revision, position = request.cursor
             watcher = self._add(request.id, request.key, request.range_end, revision)
             watcher.position = max(watcher.position, position)
+            self._cursors[request.id] = request.cursor
+            if isinstance(request, OpenWatch):
+                self._staying_open.add(request.id)
             self._start(watcher)
             if not watcher.is_canceled:
-                self.call.send(Changes(request.id, request.cursor))
+                self._send_progress(request.id, (0, 0))
+
+    def _send_progress(self, watch_id: int, cursor: WatchCursor) -> None:
+        """Send a reply without events. It repeats the previous cursor unless `cursor` is later."""
+        start = self._cursors[watch_id]
+        self._cursors[watch_id] = max(start, cursor)
+        self.call.send(Changes(watch_id, self._cursors[watch_id], start=start))
 
     def cancel(self, watch_id: int) -> None:
         if (watcher := self._watchers.get(watch_id)) is not None:
@@ -89,8 +105,17 @@ class _NativeStream(BaseWatchStream):
         is_behind = position < self._dispatcher.position
         cursor = (self._history.get_change(position).revision, position) if is_behind else (revision + 1, 0)
         changes = tuple((kv.key, kv.value if kv.version else None, kv.mod_revision) for kv, _ in events)
-        self._remove(watcher)
-        self.call.send(Changes(watcher.watch_id, cursor, changes))
+        start = self._cursors[watcher.watch_id]
+        self._cursors[watcher.watch_id] = cursor
+        is_last = is_behind or watcher.watch_id not in self._staying_open
+        if is_last:
+            self._remove(watcher)
+        self.call.send(Changes(watcher.watch_id, cursor, changes, start=start, is_last=is_last))
+
+    def _remove(self, watcher: Watcher) -> None:
+        super()._remove(watcher)
+        del self._cursors[watcher.watch_id]
+        self._staying_open.discard(watcher.watch_id)
 
     def _cancel_compacted(self, watcher: Watcher) -> None:
         self._remove(watcher)
