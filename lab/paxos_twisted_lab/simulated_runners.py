@@ -107,6 +107,9 @@ class SimulatedBlockingRunner(BlockingRunner):
                 self._executor.cancel(call)
                 raise make_rejection("timeout", f"no event within {WAIT_MS // 1000} s")
 
+    def _on_iterator_dropped(self) -> None:
+        """Do nothing, because the timers of a simulated client run while it is idle."""
+
     def close(self) -> None:
         with self._shared.use():
             self._executor.close()

@@ -79,8 +79,8 @@ class PendingOp[Op, Result]:
         """The time of the invocation, counted in events."""
         self.overwrite: State | None = None
         """The state that the operation leaves behind whatever it finds, if it is an overwrite."""
-        self.known_steps: dict[State, State | None] = {}
-        """The results of `Model.step` so far, because the same states are tried again at each response."""
+        self.known_steps: dict[State, State | None] | None = None
+        """The results of `Model.step` so far, if overwrites make it likely that the same states are tried again."""
         self.is_retired = False
         """Whether the operation is linearized in every configuration."""
         self.rank: int | None = None

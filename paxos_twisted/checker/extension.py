@@ -48,14 +48,8 @@ class _Path[T](NamedTuple):
     changed: bool
 
 
-class _Move[Op, Result](NamedTuple):
-    """A pending operation, with the positions of its keys in a configuration."""
-
-    pending: PendingOp[Op, Result]
-    positions: tuple[int, ...]
-    predecessor: int
-    """The bit of the ranked operation that must come first, or 0."""
-
+type _Move[Op, Result] = tuple[PendingOp[Op, Result], tuple[int, ...], int]
+"""A pending operation, the positions of its keys in a configuration, and the bit of its ranked predecessor or 0."""
 
 type _Node[Op, Result] = tuple[Config, int, _Path[PendingOp[Op, Result]] | None]
 """A configuration, the number of unknown operations that were used to reach it, and the path to it."""
@@ -104,16 +98,19 @@ class Extension[Op, Result]:
         index = {key: position for position, key in enumerate(keys)}
         predecessors = _find_predecessors(relevant)
         self._moves = [
-            _Move(pending, tuple(index[key] for key in pending.keys), predecessors.get(pending.task_id, 0))
+            (pending, tuple([index[key] for key in pending.keys]), predecessors.get(pending.task_id, 0))
             for pending in relevant
             if pending.overwrite is None or len(keys) > 1
         ]
-        self._overwrites = self._list_useful_overwrites() if len(keys) == 1 else []
+        asked = [positions for pending, positions, _ in self._moves if pending.known_steps is None]
+        self._node_cost = max(sum([1 + len(positions) // KEYS_PER_STEP for positions in asked]), 1)
+        self._node_cost += (len(self._moves) - len(asked)) // LOOKUPS_PER_STEP
+        self._overwrites = self._list_useful_overwrites() if len(self._moves) < len(relevant) else []
 
     def extend(self, configs: Sequence[Config]) -> list[Config]:
         """Return the configurations in which the target is linearized, given those in which it is not."""
         extended = self._explore([(config, 0, None) for config in configs], may_pass_target=False)
-        if len(self._target.keys) == 1:
+        if self._target.known_steps is not None:  # The model has overwrites, and the target has one key.
             extended += self._hide_target(configs)
         return extended
 
@@ -123,7 +120,7 @@ class Extension[Op, Result]:
         """Return the overwrites with which a segment that includes the target may begin."""
         if self._target.overwrite is not None:
             return [self._target]
-        successors = [move.pending for move in self._moves if move.pending is self._target or not move.pending.is_read]
+        successors = [pending for pending, _, _ in self._moves if pending is self._target or not pending.is_read]
         return [
             pending
             for pending in self._relevant
@@ -204,7 +201,8 @@ class Extension[Op, Result]:
                     continue
             if linearized != initial_mask and not visited.add_if_new(values, linearized, cuts):
                 continue
-            self._budget.consume(copy_cost * len(changes))
+            if copy_cost:
+                self._budget.consume(copy_cost * len(changes))
             children = self._overwrite((values, linearized, cuts), unknown_count, path) if self._overwrites else []
             for (pending, positions, _), after in changes:
                 if self._may_use(pending, linearized, unknown_count):
@@ -226,7 +224,8 @@ class Extension[Op, Result]:
         Returns:
             The mask and the path with those reads, and each possible change with the values that it leaves.
         """
-        self._budget.consume(1 + len(self._moves) // LOOKUPS_PER_STEP)
+        self._budget.consume(self._node_cost)
+        step = self._model.step
         is_single_key = len(values) == 1
         changes = []
         for move in self._moves:
@@ -234,7 +233,8 @@ class Extension[Op, Result]:
             if linearized & pending.bit or linearized & predecessor != predecessor:
                 continue
             before = values if is_single_key else tuple([values[position] for position in positions])
-            after = self._step(pending, before)
+            is_cached = pending.known_steps is not None
+            after = self._step(pending, before) if is_cached else step(before, pending.op, pending.result)
             if after is None:
                 continue
             if pending.is_read and after == before:
@@ -245,16 +245,15 @@ class Extension[Op, Result]:
         return linearized, path, changes
 
     def _step(self, pending: PendingOp[Op, Result], before: State) -> State | None:
+        """Return the result of `Model.step` for an operation that has `known_steps`."""
         known_steps = pending.known_steps
-        if len(before) == 1 and before in known_steps:
-            return known_steps[before]
-        self._budget.consume(1 + len(before) // KEYS_PER_STEP)
-        after = self._model.step(before, pending.op, pending.result)
-        if len(before) == 1:
+        assert known_steps is not None
+        if before not in known_steps:
+            self._budget.consume(1)
             if len(known_steps) == KNOWN_STEPS_MAX:
                 known_steps.clear()
-            known_steps[before] = after
-        return after
+            known_steps[before] = self._model.step(before, pending.op, pending.result)
+        return known_steps[before]
 
     def _may_use(self, pending: PendingOp[Op, Result], linearized: int, unknown_count: int) -> bool:
         """Return whether an operation may be next, which is restricted only if its outcome is unknown."""

@@ -123,8 +123,10 @@ class Search[Op, Result]:
         pending = PendingOp(task_id, task, keys, bit, is_read)
         self._time += 1
         pending.invoked_at = self._time
-        if self._is_overwrite is not None and self._is_overwrite(task.op, task.result):
-            pending.overwrite = self._model.step((self._model.initial_value(keys[0]),), task.op, task.result)
+        if self._is_overwrite is not None and len(keys) == 1:
+            pending.known_steps = {}
+            if self._is_overwrite(task.op, task.result):
+                pending.overwrite = self._model.step((self._model.initial_value(keys[0]),), task.op, task.result)
         self._by_bit[bit] = pending
         if is_unknown:
             for other in self._pending_by_key.get(keys[0], ()):

@@ -177,7 +177,7 @@ class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     snapshot_interval_slots: Annotated[
         int,
         Meta(ge=SNAPSHOT_INTERVAL_SLOTS_MIN, le=SNAPSHOT_INTERVAL_SLOTS_MAX),
-        "Number of slots between snapshots. A state over 96 MiB extends it.",
+        "Number of slots between snapshots. A state over 96 MiB extends it, and slow commands shorten it.",
     ] = 100_000
     session_ttl_slots: Annotated[
         int, Meta(ge=1, le=SESSION_TTL_SLOTS_MAX), "Initial number of slots after which an idle client session expires."

@@ -105,7 +105,7 @@ class ApplyQueue:
         deadline_s = start_s + self.remaining_s
 
         def is_out_of_time() -> bool:
-            return clock() >= deadline_s
+            return clock() >= deadline_s and self.size_bytes <= bytes_max
 
         # A pipelining leader can decide slots after a reconfiguration, and only some nodes learn of them before they
         # leave the epoch. If those nodes applied them, the members would start the next epoch with different states,

@@ -600,6 +600,10 @@ class Driver:
         """Pass this turn's commands to the engine, or to the leader, as one batch."""
         assert self._is_engine_running, "a node that may have lost promises must not propose"
         self.engine.prefer_receivers(self.expediter.peers, may_share_votes=self._progress.peers_have_space)
+        if self.proposal_queue.has_due_backlog:
+            # The process may have stalled since the last tick. Leases that nobody could renew would then look expired.
+            self._detect_outage()
+            self.proposal_queue.propose_due(self.now_ms)
         self.proposal_queue.flush()
         if self.forwarder.pending_cost:
             self.forwarder.flush()

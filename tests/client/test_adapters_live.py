@@ -5,6 +5,7 @@ A chat room numbers its messages consecutively, which reveals a lost, repeated o
 
 import asyncio
 import gc
+import re
 import subprocess
 import sys
 import textwrap
@@ -392,6 +393,24 @@ def test_client_connects_over_a_slow_link(relay: Relay, relayed: Options) -> Non
     relay.delay_s = 0.14  # Two round trips exceed the initial dial timeout.
     with connect(**relayed) as chat:
         assert chat.post("distant", "ann", "hello") == 0
+
+
+def test_dropped_iterator_leaves_no_subscription_on_the_node(cluster: LocalCluster, direct: Options) -> None:
+    def wait_for_subscriptions(count: int) -> None:
+        deadline = time.monotonic() + 30
+        while not re.search(rf"^paxos_subscriptions {count}\b", cluster.apis[1].metrics(), re.MULTILINE):
+            assert time.monotonic() < deadline
+            time.sleep(0.02)
+
+    with connect(**direct) as chat:
+        chat.post("dropped", "ann", "old")
+        messages = chat.subscribe("dropped", 0)
+        next(messages)
+        chat.post("dropped", "ann", "new")
+        next(messages)
+        wait_for_subscriptions(1)
+        del messages
+        wait_for_subscriptions(0)
 
 
 def test_subscription_resumes_after_connection_loss(relay: Relay, relayed: Options) -> None:

@@ -71,6 +71,13 @@ def test_time_bounds_a_turn_and_cost_bounds_a_batch(runs: list[list[int]], max_c
     assert queue.size_bytes == 0
 
 
+def test_queue_over_its_memory_limit_is_applied_in_whole_batches() -> None:
+    queue, _ = make_queue(Bank(), turn_budget_s=1, batch_cost=10, log_retention_bytes=1)
+    queue.add(DecidedRun(Slot(0), 30, NOOP * 30), None)
+    queue.begin_turn()
+    assert [len(commands) for _, commands, *_ in queue.apply()] == [10, 10, 10]
+
+
 def test_time_for_sending_the_results_counts_against_the_budget() -> None:
     now_s = 0
     queue = ApplyQueue(ReplicatedState(Bank(), 10**6), Limits(batch_cost=2), lambda: now_s)

@@ -6,6 +6,8 @@ import msgspec
 import pytest
 
 from paxos_twisted.api import Application, Table, command, query
+from paxos_twisted.apps.etcd.operations import LeaseGrant
+from paxos_twisted.apps.etcd.state_machine import Etcd
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.protocol.client import ANY_STALENESS, ReadRequest
@@ -137,6 +139,29 @@ def test_timer_that_is_always_due_runs_once_per_poll() -> None:
     slow.cluster.settle()
     slow.cluster.run(5 * DUE_POLL_INTERVAL_MS)
     assert slow.done_count == 5
+
+
+def test_stall_during_a_backlog_of_expiries_ends_no_other_lease() -> None:
+    cluster = InMemoryCluster(make_application=Etcd)
+    cluster.run(1000)
+    leader = cluster.drivers[cluster.leader]
+    for lease, ttl in enumerate([10, *[2] * (FIRST_BATCH_SIZE + 1)], 1):
+        request = Command(CLIENT, 0, lease, 1, LeaseGrant(lease, ttl))
+        leader.on_requests(msgspec.msgpack.encode(request), [request])
+    cluster.settle()
+    leases = leader.state.application.leases.table
+    flush = leader.flush
+
+    def flush_and_stall() -> None:
+        flush()
+        if len(leases) == 2:
+            leader.flush = flush
+            cluster.now_ms += 20_000
+
+    leader.flush = flush_and_stall
+    cluster.run(2500)
+    assert cluster.now_ms > 20_000
+    assert 1 in leases
 
 
 @pytest.mark.parametrize("burst", [1, 150])

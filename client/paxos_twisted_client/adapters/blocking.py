@@ -158,6 +158,23 @@ class ChannelPool:
             raise
         self._release(channel)
 
+    def stop_lingering(self) -> None:
+        """End the subscriptions on idle channels, whose timers would not run before their next call."""
+        channels: list[Channel] = []
+        try:
+            with suppress(IndexError):
+                while True:
+                    channels.append(self._idle.pop())
+            for channel in channels:
+                channel.executor.stop_lingering()
+                channel.loop.run_ready()
+        except BaseException:
+            for channel in channels:
+                self._discard(ref(channel))
+            raise
+        for channel in reversed(channels):
+            self._release(channel)
+
     def close(self) -> None:
         """Close the idle channels without blocking. Calls in progress fail and close theirs."""
         self._is_closed = True
@@ -280,7 +297,16 @@ class BlockingRunner:
                 item = self.run(items.__anext__())  # type: ignore[arg-type,var-annotated]
             except StopAsyncIteration:
                 return
-            yield item
+            try:
+                yield item
+            except GeneratorExit:
+                self._on_iterator_dropped()
+                raise
+
+    def _on_iterator_dropped(self) -> None:
+        """End the subscription that the iterator may have left open."""
+        if not sys.is_finalizing() and (channels := self._channels.get(os.getpid())):
+            channels[1].stop_lingering()
 
     async def perform(self, call: Call) -> None:
         """Start `call` and block until it is done."""

@@ -111,8 +111,14 @@ class RequestExecutor:
             call, timer = self._sleeping.popitem()
             timer.cancel()
             call.finish(error=make_closed_error())
-        self._watches.close()
+        self._watches.stop_lingering()
         self._subscription_pools.close(on_closed)
+
+    def stop_lingering(self) -> None:
+        """End the subscriptions and watches that serve no call, without waiting for their timers."""
+        self._watches.stop_lingering()
+        for feed in list(self._feeds.values()):
+            feed.stop_lingering()
 
     def _wake(self, call: SleepCall) -> None:
         del self._sleeping[call]

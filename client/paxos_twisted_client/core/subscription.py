@@ -257,11 +257,13 @@ class RangeWatch(Subscription):
         if changes.start is not None and self.connection is not None:
             self.connection.keeps_watches_open = True
         events = changes.events
-        if changes.start in (None, self._cursor):
+        # A node of version 0.6.0 names no start. All its replies fit until the watch has passed an event.
+        if changes.start == self._cursor or (changes.start is None and not self._has_delivered):
+            self._has_delivered |= bool(events)
             self._cursor = max(self._cursor, changes.cursor)
             if changes.is_last or (events and changes.start is None):
                 self.close()
-        elif changes.cursor <= self._cursor and not changes.is_last:
+        elif changes.start is not None and changes.cursor <= self._cursor and not changes.is_last:
             return  # This reply is a duplicate.
         else:  # A reply was lost, or this one overlaps an earlier one. Its events could leave a gap or repeat others.
             events = ()

@@ -114,6 +114,11 @@ class TopicFeed:
         self._check_deadlines_at(call.started_ns + round(self._get_timeout_s(call) * NS_PER_S))
         self._read(group)
 
+    def stop_lingering(self) -> None:
+        """Close the tail now, unless a call needs it."""
+        self._linger_until_ns = 0
+        self._serve_next_groups()
+
     def _cancel(self, call: EventsCall) -> None:
         if call in self._calls:
             self._remove([call])

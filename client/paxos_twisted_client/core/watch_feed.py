@@ -58,8 +58,8 @@ class WatchFeeds:
             feed = None
         (feed or _WatchFeed(self._pool, self._lingering, call)).serve(call)
 
-    def close(self) -> None:
-        """End the lingering watches. Closing the pool ends the others."""
+    def stop_lingering(self) -> None:
+        """End the watches that serve no call."""
         for feed in list(self._lingering.values()):
             feed.close()
 

@@ -85,7 +85,10 @@ REVISIONS_PER_MS: Final = 50
 """A rate that no cluster sustains. At this rate, revisions stay below `REVISION_LIMIT` until 2088."""
 
 PURGES_PER_POLL: Final = 8
-"""Number of purges that the leader proposes every 100 ms. They take about a third of that time."""
+"""Number of purges that the leader proposes every 100 ms. They take about a third of that time.
+
+On a host where they take longer than a batch of due operations may, they follow each other without a pause.
+"""
 
 _LARGE_VALUE_BYTES: Final = 16 * 1024
 """Size above which copying a value for every command of a turn would delay the reactor."""

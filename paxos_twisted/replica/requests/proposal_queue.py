@@ -53,6 +53,8 @@ class ProposalQueue:
         """Whether client commands must pass through `stamp_and_add`."""
         self.has_deadlines = io.time is not None and io.time.has_deadlines
         """Whether applied commands must be reported to `on_applied`."""
+        self.has_due_backlog = False
+        """Whether `propose_due` has more to propose without waiting for a tick."""
         self._config = config
         self._run_bytes = config.limits.run_bytes
         self._engine = engine
@@ -74,7 +76,6 @@ class ProposalQueue:
         self._decoded: dict[bytes, tuple[list[Entry], float]] = {}
         self._decoded_count = 0
         self._decoded_bytes = 0
-        self._is_next_due_batch_ready = False
         self._barrier_due_ms: int | None = None
         self._generation = 0  # The generation in which the barrier was scheduled.
 
@@ -131,9 +132,6 @@ class ProposalQueue:
 
     def flush(self) -> None:
         """Propose the current run at the end of a turn, unless waiting is likely to yield a larger batch."""
-        if self._is_next_due_batch_ready:
-            self._is_next_due_batch_ready = False
-            self.propose_due(self._now_ms)
         if self._bodies:
             if not self._should_keep_batching and not self._defer_if_growing():
                 self.propose()
@@ -207,6 +205,7 @@ class ProposalQueue:
 
     def propose_due(self, now_ms: int) -> None:
         """Enqueue the application operations whose deadline has passed."""
+        self.has_due_backlog = False
         if self._time is None or not (self._time.has_deadlines and self._engine.accepts_proposals):
             return
         try:
@@ -221,7 +220,7 @@ class ProposalQueue:
         """Continue with a backlog of due operations in the next turn, if these commands end the previous batch."""
         assert self._time is not None
         if self._time.on_applied(commands, seconds):
-            self._is_next_due_batch_ready = True
+            self.has_due_backlog = True
             self._flush_soon()
 
     def propose_barrier_if_due(self, now_ms: int) -> None:

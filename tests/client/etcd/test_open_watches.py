@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from paxos_twisted.common.limits import EVENTS_PER_FRAME_MAX
-from paxos_twisted.protocol.client import OpenWatch
+from paxos_twisted.protocol.client import Changes, OpenWatch
 from paxos_twisted.server.etcd.watches import native
 from paxos_twisted_client.etcd import Put
 from tests.client.etcd.simulation import Simulation, Store
@@ -56,6 +56,16 @@ async def test_watch_ends_when_too_much_arrives(sim: Simulation, store: Store) -
     await sim.sleep(0.05)
     assert not list_watches(store)
     assert [event.key for event in await take(events, len(keys))] == keys
+
+
+@simulated
+async def test_late_reply_of_an_older_node_repeats_nothing(sim: Simulation, store: Store) -> None:
+    events = await start_watch(store)
+    (watch,) = store.runner._executor.pool.subscriptions.values()
+    seen = sim.state.revision
+    watch.handle_events(Changes(watch.id, (seen + 1, 0), ((b"k", b"1", seen),)), watch.incarnation)
+    revision = await store.put("k", "2")
+    assert await take(events) == [("k", b"2", revision)]
 
 
 @pytest.mark.parametrize("fault", ["lost", "repeated", "from 0.6.0"])
