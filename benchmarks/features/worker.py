@@ -104,15 +104,19 @@ class Interface:
 class Twisted(Interface):
     """The Twisted client."""
 
+    _reactor: Any
+
     def run(self, task: Task) -> None:
         from twisted.internet.task import react
 
-        react(lambda _: task)
+        def start(reactor: Any) -> Task:
+            self._reactor = reactor
+            return task
+
+        react(start)
 
     async def connect(self) -> Any:
-        from twisted.internet import reactor
-
-        return await self.exits.enter_async_context(self._make_connection().with_reactor(reactor))
+        return await self.exits.enter_async_context(self._make_connection().with_reactor(self._reactor))
 
     async def pass_through(self, block: Any) -> None:
         from paxos_twisted_client.adapters.twisted import cancelable
