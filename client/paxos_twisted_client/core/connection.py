@@ -181,7 +181,7 @@ class NodeConnection:
         """
         self.address = address
         self.keeps_watches_open = False
-        """Whether the node has shown that it accepts `OpenWatch`, which version 0.6.0 would refuse."""
+        """Whether the node has shown that it accepts `OpenWatch`. During a rolling upgrade, some nodes refuse it."""
         self.welcome: ClientWelcome | UserWelcome | None = None
         self.rejection: HandshakeRejected | None = None
         self.protocol_error = ""

@@ -257,7 +257,8 @@ class RangeWatch(Subscription):
         if changes.start is not None and self.connection is not None:
             self.connection.keeps_watches_open = True
         events = changes.events
-        # A node of version 0.6.0 names no start. All its replies fit until the watch has passed an event.
+        # A reply without a start comes from a node that has yet to be upgraded. It is safe only before the first event:
+        # if it was delayed while another node served the watch, it would repeat that node's events.
         if changes.start == self._cursor or (changes.start is None and not self._has_delivered):
             self._has_delivered |= bool(events)
             self._cursor = max(self._cursor, changes.cursor)
