@@ -10,6 +10,9 @@ from paxos_twisted.consensus.epaxos.outbox import EPaxosOutbox
 from paxos_twisted.consensus.epaxos.snapshot_state import ExecutedSet, encode_snapshot_state, get_executed_set
 from paxos_twisted.consensus.records import CommitBatchRecord, DepsPromiseRecord, InstanceRecord, TruncationRecord
 
+UNWRITTEN_BYTES_MAX = 256 * 1024
+"""Size of the commands that may wait for another write. More would delay the vote that the write is made for."""
+
 
 class Journal:
     """Writer of an EPaxos replica's log records.
@@ -34,6 +37,8 @@ class Journal:
     ) -> None:
         self.position = position
         """The number of executed commands minus one. It does not identify them, since replicas differ in order."""
+        self.recorded_position = position
+        """The position up to which the commits of all executed instances have been written."""
         self._acceptor = acceptor
         self._gossip = gossip
         self.outbox = outbox
@@ -42,6 +47,7 @@ class Journal:
         self._pending_snapshots: dict[Slot, tuple[ExecutedSet, Deps]] = {}
         """The executed set and `Gossip.compactable` at the start of each snapshot, keyed by position."""
         self._unwritten_commits: list[Instance] = []
+        self._unwritten_bytes = 0
 
     def write_dirty(self) -> None:
         """Write every instance that has unwritten changes."""
@@ -82,6 +88,18 @@ class Journal:
     def on_decided(self, instance: Instance) -> None:
         """Queue a commit for the next `write_commits`."""
         self._unwritten_commits.append(instance)
+        if not instance.is_body_written:
+            self._unwritten_bytes += len(instance.body)
+
+    def piggyback_commits(self) -> None:
+        """Add the queued commits to the write that is being assembled, without causing one [rule 88].
+
+        These commits rest on records that are already durable elsewhere, so a replica that loses one learns it again.
+        """
+        if self.outbox.output.records or self._unwritten_bytes >= UNWRITTEN_BYTES_MAX:
+            self.write_commits()
+        if not self._unwritten_commits:
+            self.recorded_position = self.position
 
     def write_commits(self) -> None:
         """Write the queued commits, using one compact record for those whose commands are already in the log."""
@@ -94,6 +112,8 @@ class Journal:
             else:
                 self.write(instance)
         self._unwritten_commits.clear()
+        self._unwritten_bytes = 0
+        self.recorded_position = self.position
         if commits:
             self.outbox.persist(CommitBatchRecord(self.position, tuple(commits)))
 

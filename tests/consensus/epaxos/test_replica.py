@@ -6,7 +6,7 @@ import pytest
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.consensus.engine import DiskState
-from paxos_twisted.consensus.epaxos import overdue
+from paxos_twisted.consensus.epaxos import journal, overdue
 from paxos_twisted.consensus.epaxos.messages import (
     Accept,
     Commit,
@@ -504,6 +504,60 @@ def test_cluster_converges_after_random_faults(seed: int) -> None:
         take_random_step(cluster, accounts)
     cluster.start_all()
     cluster.settle()
+
+
+def commit_without_time_passing(cluster: EPaxosCluster, *commands: bytes) -> list[int]:
+    """Commit commands one after another on node 1, and return the number of writes that each node made."""
+    before = [host.durable_write_no for host in cluster.hosts.values()]
+    for command in commands:
+        cluster.propose(1, command)
+        cluster.deliver_all()
+    return [host.durable_write_no - count for host, count in zip(cluster.hosts.values(), before, strict=True)]
+
+
+def test_only_votes_and_the_fast_commit_are_synced() -> None:
+    cluster = start_cluster(3)
+    assert commit_without_time_passing(cluster, *map(cluster.make_command, range(10))) == [20, 10, 0]
+    assert [cluster[node].adu for node in cluster.ids] == [9, 9, 9]
+    assert [cluster[node].recorded_adu for node in cluster.ids] == [9, 8, -1]
+
+
+@pytest.mark.parametrize("cause", ["heartbeat", "shutdown"])
+def test_waiting_commits_are_written_without_further_commands(cause: str) -> None:
+    cluster = start_cluster(3)
+    commit_without_time_passing(cluster, cluster.make_command(1))
+    if cause == "heartbeat":
+        cluster.run(SETTINGS.heartbeat_ms)
+    else:
+        cluster[3].persist_adu()
+        cluster.deliver_all()
+    assert cluster[3].recorded_adu == 0
+    cluster.isolate(3)
+    cluster.crash(3)
+    cluster.start(3)
+    assert cluster[3].adu == 0
+
+
+def test_large_commits_do_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = start_cluster(3)
+    commands = list(map(cluster.make_command, range(9)))
+    monkeypatch.setattr(journal, "UNWRITTEN_BYTES_MAX", 3 * len(commands[0]))
+    assert commit_without_time_passing(cluster, *commands)[2] == 3
+
+
+@pytest.mark.parametrize("survivors", [(1, 2), (1, 3), (2, 3)])
+def test_commits_lost_in_a_power_failure_are_learned_again(survivors: tuple[int, int]) -> None:
+    cluster = start_cluster(3)
+    commands = [cluster.make_command(1) for _ in range(3)]
+    commit_without_time_passing(cluster, *commands)
+    for node in cluster.ids:
+        cluster.cut_power(node)
+    for node in survivors:
+        cluster.start(node)
+    assert cluster[survivors[1]].adu < 2
+    cluster.run(SETTINGS.delay_ms)
+    cluster.settle()
+    assert [cluster.hosts[node].applied for node in survivors] == [commands, commands]
 
 
 def test_replicas_serve_after_first_heartbeat_exchange() -> None:

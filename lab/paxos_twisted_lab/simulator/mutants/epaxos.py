@@ -143,6 +143,22 @@ def _executed_before_durable(patch: Any) -> None:
 
 
 @epaxos(
+    "epaxos-heartbeat-before-commits",
+    "A replica writes its waiting commits before it stages its executed instances for a heartbeat. [rule 88]",
+    caught_by={"promise-integrity"},
+)
+def _heartbeat_before_commits(patch: Any) -> None:
+    send_heartbeat = EPaxos._send_heartbeat
+
+    def mutated_send_heartbeat(self: EPaxos) -> None:
+        waiting, self.journal._unwritten_commits = self.journal._unwritten_commits, []
+        send_heartbeat(self)
+        self.journal._unwritten_commits = waiting
+
+    patch(EPaxos, "_send_heartbeat", mutated_send_heartbeat)
+
+
+@epaxos(
     "epaxos-own-accept-late",
     "A replica handles its own Accept in the step in which it sends it. [rule 67]",
     consequence="A replica proposes two different values for one instance in one ballot.",
