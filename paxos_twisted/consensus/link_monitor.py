@@ -141,6 +141,12 @@ class LinkMonitor:
         link = self._links[peer]
         return max(self.now_ms - link.replies[-1].stamp - self._interval_ms - link.round_trip_ms, 0)
 
+    def longest_delay_ms(self) -> int:
+        """Return the longest round trip to an unsuspected peer, including `queue_ms`."""
+        suspected = self._detector.suspected
+        links = self._links.items()
+        return max([link.round_trip_ms + self.queue_ms(peer) for peer, link in links if peer not in suspected] or [0])
+
     def select_responsive(self, peers: Iterable[NodeId]) -> list[NodeId]:
         """Return those of `peers` that have shown a sign of life within two heartbeats and a round trip.
 
@@ -160,7 +166,9 @@ class LinkMonitor:
 
     def list_congested(self) -> list[NodeId]:
         """Return the peers whose links are congested."""
-        return list(filter(self.is_congested, self._links))
+        recent_ms = self.now_ms - self._interval_ms
+        links = self._links.items()
+        return [peer for peer, link in links if link.replies[-1].stamp < recent_ms and self.is_congested(peer)]
 
     def is_overdue(self, peers: Iterable[NodeId], elapsed_ms: int, timeout_ms: int) -> bool:
         """Return whether a timer has expired, not counting the time that messages spent on the links to `peers`.

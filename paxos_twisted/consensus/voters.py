@@ -114,6 +114,7 @@ class VoterTracker:
         self.stall_limit_ms = settings.disk_slow_ms
         """The time after which a pending write counts as stalled."""
         self._replaceable_since_ms: dict[NodeId, int] = {}
+        self._judged: tuple[object, ...] = ()  # Everything on which the last judgment depended.
 
     # Inputs
 
@@ -129,7 +130,8 @@ class VoterTracker:
 
     def on_loading(self, is_loading: bool) -> None:
         """Record whether this node is loading a snapshot."""
-        self.reports[self._node] = self.reports[self._node]._replace(is_loading=is_loading)
+        if is_loading != self.reports[self._node].is_loading:
+            self.reports[self._node] = self.reports[self._node]._replace(is_loading=is_loading)
 
     def on_tick(self, *, is_eligible: bool, lag_ms: int, write_ms: int, is_log_stalled: bool = False) -> None:
         """Update this node's own report, and then the judgment of all nodes.
@@ -140,10 +142,18 @@ class VoterTracker:
             write_ms: See `Health.write_ms`.
             is_log_stalled: Whether this node leads, and gets nothing decided although a quorum can vote.
         """
+        # A distant peer starts its write later, and its report takes time to arrive. If all disks became slow at once,
+        # the leader's would otherwise seem to be the only one for that long.
+        delay_ms = self._links.longest_delay_ms()
+        suspected = self._detector.suspected
+        facts = is_eligible, lag_ms, write_ms, is_log_stalled, delay_ms, {*suspected}, {*self.successors}
+        if (facts, self.reports) == self._judged:  # In a healthy cluster, almost every tick ends here.
+            return
         quorum_ms = NO_QUORUM_MS if is_log_stalled else self._measure_quorum_ms(self._node)
         self.reports[self._node] = Health(is_eligible, lag_ms, write_ms, quorum_ms, self.is_loading(self._node))
-        self._update_stall_limit()
+        self._update_stall_limit(delay_ms)
         self._update_replaceable()
+        self._judged = facts, self.reports.copy()
 
     # The three rules
 
@@ -201,6 +211,8 @@ class VoterTracker:
     def is_quorum_responsive(self) -> bool:
         """Return whether a quorum answers heartbeats. A leader without one cannot even confirm reads."""
         detector = self._detector
+        if not detector.suspected:  # Every peer has replied within its timeout.
+            return True
         responsive_count = sum(
             detector.ms_since_reply(node, self._links.now_ms)
             <= max(detector.timeout_ms(node), REPLACEMENT_DELAY_MS_MIN)
@@ -235,7 +247,7 @@ class VoterTracker:
         quorum_ms = self.get_health(node).quorum_ms
         return self._measure_quorum_ms(node) if quorum_ms is None else quorum_ms
 
-    def _update_stall_limit(self) -> None:
+    def _update_stall_limit(self, delay_ms: int) -> None:
         """Derive the limit from the fastest quorum that any responsive node could lead.
 
         This node's own view is not enough. If it reaches only one peer, and one of the two disks is hung, its fastest
@@ -245,9 +257,6 @@ class VoterTracker:
         responsive_peers = links.peers - self._detector.suspected
         fastest_ms = min(map(self.estimate_commit_ms, (self._node, *responsive_peers)))
         self.disk_allowance.update(links.now_ms, 0 if fastest_ms == NO_QUORUM_MS else SLOWDOWN_FACTOR * fastest_ms)
-        # A distant peer starts its write later, and its report takes time to arrive. If all disks became slow at once,
-        # the leader's would otherwise seem to be the only one for that long.
-        delay_ms = max([links.round_trip_ms((peer,)) + links.queue_ms(peer) for peer in responsive_peers], default=0)
         self.stall_limit_ms = max(self._settings.disk_slow_ms, self.disk_allowance.ms) + delay_ms
 
     def _update_replaceable(self) -> None:

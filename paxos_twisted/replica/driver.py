@@ -519,7 +519,7 @@ class Driver:
 
     def _release_held_commands(self) -> None:
         """Propose or redirect the held commands if their wait is over. When an epoch ends, the host redirects them."""
-        if self._retries.held_cost and not self._must_hold_commands and self._state.reconfiguration is None:
+        if not self._must_hold_commands and self._state.reconfiguration is None:
             self._retries.release()
 
     def _sample_load(self) -> LoadSample:
@@ -568,7 +568,8 @@ class Driver:
 
     def flush(self) -> None:
         """Process the effects of this turn's inputs: propose, persist, send, apply and read."""
-        self._release_held_commands()  # If this node no longer leads, their clients are redirected now.
+        if self._retries.held_cost:
+            self._release_held_commands()  # If this node no longer leads, their clients are redirected now.
         if not self._is_engine_running:
             self.writes.submit((), 0)  # The join protocol has records of its own.
             return
@@ -576,10 +577,13 @@ class Driver:
         self._propose_and_forward()
         self._expedite_decisions()
         self._drain_engine()
-        self._note_recovery()
-        self._expedite_late_decisions()
+        if self.access.recovered_slot is None:
+            self._note_recovery()
+        if self.expediter.peers:
+            self._expedite_late_decisions()
         self._serve_readers()
-        self._release_held_commands()  # Applying may have finished the recovery for which they were held.
+        if self._retries.held_cost:
+            self._release_held_commands()  # Applying may have finished the recovery for which they were held.
         self._schedule_remaining_work()
 
     @property
@@ -620,6 +624,9 @@ class Driver:
         assert not self._verifier.is_waiting_to_start, "the replay would be applied without being verified"
         if self._is_stopping:
             self.engine.persist_adu()  # The next start can verify only the commands that it replays without peers.
+        if not (self.engine.has_output or self.apply_queue.command_count):
+            self.writes.submit((), 0)  # Snapshots and the join protocol have records of their own.
+            return
         output = self.engine.take_output(urgent_only=True)
         self._process_output(output)
         # If messages are waiting for this write, leave deferred work for the flush that sends them. Doing it now would
@@ -633,29 +640,33 @@ class Driver:
         A node that has lost records does not know that slot until it has caught up. A backup that was taken before
         then could lack acknowledged writes, and the operator might then delete the data directory.
         """
-        if self.access.recovered_slot is None and not (self.access.has_lost_records and self.not_ready_reason):
+        if not (self.access.has_lost_records and self.not_ready_reason):
             self.access.recovered_slot = self.engine.adu
 
     def _expedite_late_decisions(self) -> None:
         """Announce the slots that were decided while the output was taken. That takes another flush."""
-        if self.expediter.peers and self.expediter.announce():
+        if self.expediter.announce():
             self.host.flush_soon()
 
     def _serve_readers(self) -> None:
         """Execute the reads that are ready, and send new events to subscribers."""
+        if not self.reads.is_idle:
+            self._serve_reads()
+        self._report_failures()
+        if self._subscriptions is None:
+            return
+        if self.access.permits(Outlet.WATCH):
+            self.call_guarded("subscription", self._subscriptions.push)
+        elif self.access.status is StateStatus.LOST:  # Unlike a replay or a load, this may last indefinitely.
+            self._subscriptions.redirect_all()
+
+    def _serve_reads(self) -> None:
         # Once a reconfiguration is applied, the next epoch can acknowledge writes that never reach this log. The old
         # members would still confirm their leader, and the read would miss those writes [rule 40].
         if self.access.permits(Outlet.READ) and self._state.reconfiguration is None:
             self.reads.flush(max(self.apply_queue.remaining_s, self.limits.turn_budget_s / 4))
-        elif self._state.is_discarded:  # Another node can answer sooner. Subscriptions continue after the load.
+        elif self._state.is_discarded or self.access.status is StateStatus.LOST:  # Another node can answer sooner.
             self.reads.abort_pending()
-        elif self.access.status is StateStatus.LOST:  # Unlike a replay, this may last indefinitely.
-            self.reads.abort_pending()
-            if self._subscriptions is not None:
-                self._subscriptions.redirect_all()
-        self._report_failures()
-        if self._subscriptions is not None and self.access.permits(Outlet.WATCH):
-            self.call_guarded("subscription", self._subscriptions.push)
 
     def _schedule_remaining_work(self) -> None:
         """Continue in the next turn if the budget has run out, so that heartbeats and votes get through in between."""
@@ -667,7 +678,8 @@ class Driver:
     def _process_output(self, output: Output) -> None:
         """Carry out one output of the engine."""
         self.writes.submit(output.records, output.write_no)
-        self._send_messages(output)
+        if output.sends or output.sends_after:
+            self._send_messages(output)
         if output.decided:
             self._queue_decided(output.decided)
         if self.apply_queue.command_count or output.is_partial:

@@ -212,8 +212,9 @@ class BaseReplica:
     @property
     def health(self) -> Health:
         """This node's report for its next heartbeat."""
-        # Eligibility can change between ticks.
-        return self.voters.get_health(self.node)._replace(is_eligible=self.is_eligible)
+        health = self.voters.reports[self.node]
+        is_eligible = self.is_eligible  # It can change between ticks.
+        return health if health.is_eligible == is_eligible else health._replace(is_eligible=is_eligible)
 
     @property
     def failover_ms(self) -> int:

@@ -120,10 +120,8 @@ class ThriftySender:
         """
         deferred_peers = tuple(node for node in self.peers if node not in self.receivers)
         decided = [accept for accept in self._buffered if accept.slot <= adu]
-        accepts = [
-            *merge_accepts(decided, self._run_bytes),
-            *merge_accepts(self._buffered[len(decided) :], self._run_bytes),
-        ]
+        parts = filter(None, (decided, self._buffered[len(decided) :]))
+        accepts = [accept for part in parts for accept in merge_accepts(part, self._run_bytes)]
         self._buffered.clear()
         self._buffered_bytes = 0
         self._ticks_since_flush = 0

@@ -252,6 +252,8 @@ class SnapshotWriter:
         EPaxos keeps the usual interval, because its compaction visits every retained instance in one reactor turn.
         """
         size = self._store.latest_bytes
+        if size <= self._limits.large_snapshot_bytes:
+            return 1
         may_extend = self._state.is_ordered and self._store.has_free_space(SPARE_SNAPSHOTS_MIN * size)
         return self._limits.compute_log_scale(size) if may_extend else 1
 
@@ -271,7 +273,8 @@ class SnapshotWriter:
             return False
         if self._is_saving or self.is_starting:
             return False
-        if self._store.catch_up_throttle.should_retain_log(self.unscaled_log_bytes) and (
+        log_bytes = self.unscaled_log_bytes
+        if self._store.catch_up_throttle.should_retain_log(log_bytes) and (
             self._store.catch_up_throttle.is_snapshot_in_use or not self._store.is_requested
         ):
             return False  # A new snapshot would force lagging peers to start over.
@@ -282,7 +285,7 @@ class SnapshotWriter:
             self._store.is_requested
             or self.is_replay_too_long
             or slots >= self._next_interval_slots * self._log_scale
-            or self.unscaled_log_bytes >= self._limits.log_retention_bytes // 2
+            or log_bytes >= self._limits.log_retention_bytes // 2
         )
 
     def begin(self, engine_state: bytes) -> None:

@@ -55,7 +55,7 @@ class PeerProgress:
         Otherwise only operations that cannot grow the state are admitted. If the disks filled completely, even reads
         and deletes would be impossible.
         """
-        return self._has_quorum_without(self._full_peers)
+        return (self.has_free_space and not self._full_peers) or self._has_quorum_without(self._full_peers)
 
     def is_cluster_full(self, connected_peers: Set[NodeId]) -> bool:
         """Return whether current reports show that no majority has free space.

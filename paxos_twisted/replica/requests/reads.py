@@ -233,6 +233,12 @@ class ReadCoordinator:
         self._redirect_queued()
 
     @property
+    def is_idle(self) -> bool:
+        """Whether no read, and no request for a read index, is queued or in progress."""
+        queued = self._next_request
+        return not (self._in_flight or self._awaiting_apply or self._ready or queued.reads or queued.peer_requests)
+
+    @property
     def has_ready_reads(self) -> bool:
         """Whether reads are ready but have not been executed yet."""
         return bool(self._ready)

@@ -117,7 +117,8 @@ class TurnScheduler:
         self._flushing = False
         if self.is_stopped:  # The flush hit a fatal error.
             return
-        self.write_pending()
+        if self._pending_writers:
+            self.write_pending()
         self.after_flush()
 
 
