@@ -10,6 +10,8 @@ import pytest
 from click.testing import CliRunner
 
 from paxos_twisted.cli.main import cli as paxosctl
+from paxos_twisted.common.types import ENGINE_NAMES
+from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_lab.commands.main import cli as paxoscluster
 
 pytestmark = pytest.mark.stage("checks")
@@ -93,8 +95,14 @@ def test_single_command_loads_no_framework() -> None:
     assert not {"twisted", "asyncio", "rich"} & list_imports("bankclient", arguments, '"timeout"')
 
 
-def test_help_of_paxosctl_loads_no_state_machine() -> None:
-    assert not {"paxos_twisted.statemachine", "sqlite3", "rich"} & list_imports("paxosctl", "--help", "Usage: paxosctl")
+@pytest.mark.parametrize("program", ["paxosctl", "paxoscluster", "paxossim", "paxosclient"])
+def test_help_loads_no_state_machine_or_engine(program: str) -> None:
+    unneeded = {"paxos_twisted.statemachine", "paxos_twisted.consensus", "sqlite3", "rich"}
+    assert not unneeded & list_imports(program, "--help", f"Usage: {program}")
+
+
+def test_engine_names_match_the_registry() -> None:
+    assert tuple(ENGINES) == ENGINE_NAMES
 
 
 @pytest.mark.parametrize(

@@ -14,15 +14,15 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
-from paxos_twisted.apps.model import CheckerModel
-from paxos_twisted.apps.registry import APPLICATIONS, App
-from paxos_twisted.apps.struct_json import to_kebab_case
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.words import format_text, split_words
-from paxos_twisted.statemachine.applications.methods import Declined, ReturnValue
-from paxos_twisted.statemachine.optional import get_client_operations
 lazy from paxos_twisted.apps import argument_parser, value_format
+lazy from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
+lazy from paxos_twisted.apps.model import CheckerModel
+lazy from paxos_twisted.apps.registry import APPLICATIONS, App
+lazy from paxos_twisted.apps.struct_json import to_kebab_case
+lazy from paxos_twisted.statemachine.applications.methods import Declined, ReturnValue
+lazy from paxos_twisted.statemachine.optional import get_client_operations
 
 BUILTIN_COMMANDS: Final = {
     "status": "show the connection and round-trip times",

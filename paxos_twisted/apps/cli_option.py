@@ -4,7 +4,7 @@ from typing import Any
 
 import click
 
-from paxos_twisted.apps.registry import APPLICATIONS, find_application
+lazy from paxos_twisted.apps.registry import APPLICATIONS, find_application
 
 
 class ApplicationType(click.Choice[str]):

@@ -19,20 +19,20 @@ lazy from importlib.metadata import entry_points
 
 import msgspec
 
-from paxos_twisted.apps.default_generator import TypeDrivenGenerator
-from paxos_twisted.apps.default_model import StateMachineModel
-from paxos_twisted.apps.generator import OpGenerator
-from paxos_twisted.apps.load_errors import describe_load_error, report_load_errors
-from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.common.caching import cache_by_class
 from paxos_twisted.common.text_input import expand_path
-from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
-from paxos_twisted.statemachine.applications.application import Application
-from paxos_twisted.statemachine.applications.fingerprint import is_custom
-from paxos_twisted.statemachine.applications.imports import resolve_imports
-from paxos_twisted.statemachine.applications.versions import check_version_history
-from paxos_twisted.statemachine.stack_budget import NODE_FRAMES_MAX
-from paxos_twisted.statemachine.state_machine import StateMachine
+lazy from paxos_twisted.apps.default_generator import TypeDrivenGenerator
+lazy from paxos_twisted.apps.default_model import StateMachineModel
+lazy from paxos_twisted.apps.generator import OpGenerator
+lazy from paxos_twisted.apps.load_errors import describe_load_error, report_load_errors
+lazy from paxos_twisted.apps.model import CheckerModel
+lazy from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
+lazy from paxos_twisted.statemachine.applications.application import Application
+lazy from paxos_twisted.statemachine.applications.fingerprint import is_custom
+lazy from paxos_twisted.statemachine.applications.imports import resolve_imports
+lazy from paxos_twisted.statemachine.applications.versions import check_version_history
+lazy from paxos_twisted.statemachine.stack_budget import NODE_FRAMES_MAX
+lazy from paxos_twisted.statemachine.state_machine import StateMachine
 
 BUILTIN_APPS: Final = ("bank", "kv", "chat", "auction")
 """The applications that have a dedicated client program. All others use `paxosclient`."""
@@ -43,7 +43,10 @@ ENTRY_POINT_GROUP: Final = "paxos_twisted.applications"
 SOURCE_BYTES_MAX: Final = 4 * 1024 * 1024
 """Maximum size of an application file. Compiling it takes about a hundred times as much memory."""
 
-_DEFINITION_TYPES: Final = (Application, StateMachine)
+
+def _get_definition_types() -> tuple[type[Application], type[StateMachine]]:
+    """Return the base classes of applications. A constant would import them into every program that lists names."""
+    return Application, StateMachine
 
 
 class App:
@@ -58,7 +61,7 @@ class App:
 
     def state_machine(self) -> StateMachine:
         """Create an empty state machine."""
-        definition = self._definition or self.find_component("state_machine", _DEFINITION_TYPES)
+        definition = self._definition or self.find_component("state_machine", _get_definition_types())
         assert definition is not None
         machine_class = get_state_machine_class(definition)
         machine_class.name = self.name
@@ -71,7 +74,7 @@ class App:
         Raises:
             MissingImportError: One of them has failed.
         """
-        definition = self._definition or self.find_component("state_machine", _DEFINITION_TYPES)
+        definition = self._definition or self.find_component("state_machine", _get_definition_types())
         assert definition is not None
         resolve_imports(definition)
 
@@ -161,7 +164,7 @@ def _get_default_name(definition: type[Any]) -> str:
 
 def _provides(package: str, definition: type[Any]) -> bool:
     """Return whether a package's application is some version of a class."""
-    found = _find_component(package, "state_machine", _DEFINITION_TYPES)
+    found = _find_component(package, "state_machine", _get_definition_types())
     return found is not None and issubclass(found, definition)
 
 
@@ -237,7 +240,7 @@ def _check_definition(definition: type[Any], name: str) -> str:
 def _check_single_lineage(newest: type[Any]) -> None:
     """Raise `TypeError` if the module defines a later version that would be ignored."""
     for _, other in inspect.getmembers(sys.modules[newest.__module__], inspect.isclass):
-        if not issubclass(other, _DEFINITION_TYPES) or other.__module__ != newest.__module__:
+        if not issubclass(other, _get_definition_types()) or other.__module__ != newest.__module__:
             continue
         if other not in newest.__mro__ and other.version != 1:
             raise TypeError(f"{other.__name__} must be a subclass of the previous version, {newest.__name__}")
@@ -256,7 +259,7 @@ def load_class(definition: type[Application]) -> App:
     path = Path(getattr(sys.modules[definition.__module__], "__file__", None) or definition.__name__.lower())
     name = _check_definition(definition, _get_default_name(definition))
     builtin = APPLICATIONS.get(name)
-    if builtin is not None and builtin.find_component("state_machine", _DEFINITION_TYPES) is definition:
+    if builtin is not None and builtin.find_component("state_machine", _get_definition_types()) is definition:
         return builtin
     return App(name, definition.__module__, str(path), definition)
 
@@ -300,7 +303,7 @@ def find_application(text: str, base_dir: Path = Path()) -> App | None:
                 return None
     with report_load_errors(spec):
         import_module(module)
-    definition = _find_component(module, "state_machine", _DEFINITION_TYPES)
+    definition = _find_component(module, "state_machine", _get_definition_types())
     if definition is None:
         is_package = hasattr(sys.modules[module], "__path__")
         hint = f". Import the class in its __init__.py, or name its module, such as {module}.app" if is_package else ""
@@ -318,6 +321,6 @@ def find_application(text: str, base_dir: Path = Path()) -> App | None:
     # Loading a snapshot runs the `__post_init__` of each row, which may recurse as deeply as it could in its command.
     sys.setrecursionlimit(max(sys.getrecursionlimit(), NODE_FRAMES_MAX))
     registered = APPLICATIONS.setdefault(app.name, app)
-    if registered.find_component("state_machine", _DEFINITION_TYPES) is not definition:
+    if registered.find_component("state_machine", _get_definition_types()) is not definition:
         raise ValueError(f"{spec}: application name {app.name} is already in use")
     return APPLICATIONS[app.name]

@@ -10,17 +10,17 @@ import msgspec
 lazy from rich.console import Console
 lazy from rich.text import Text
 
-from paxos_twisted.cli.command_line import ReachabilityNotices
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.time_format import format_time_of_day
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.observability.traces.trace_types import DECIDED, FAULT, TraceBatch, TraceLine
 lazy from paxos_twisted.admin.admin_client import AdminClient, NodeError, describe_errors, query_all
 lazy from paxos_twisted.admin.cluster_events import measure_clock_offset
 lazy from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES
+lazy from paxos_twisted.cli.command_line import ReachabilityNotices
 lazy from paxos_twisted.common.console import make_console
 lazy from paxos_twisted.config.config import Config
 lazy from paxos_twisted.observability.traces.trace_templates import EVENT_TEMPLATES, MESSAGE_TEMPLATES, REDUNDANT_EVENTS
+lazy from paxos_twisted.observability.traces.trace_types import DECIDED, FAULT, TraceBatch, TraceLine
 
 POLL_INTERVAL_S: Final = 0.2
 

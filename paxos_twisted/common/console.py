@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from rich.console import Console
+lazy from rich.console import Console
 
 
 def make_console(**options: Any) -> Console:

@@ -1,7 +1,7 @@
 """Basic types and sentinel values shared by all layers."""
 
 from enum import StrEnum
-from typing import Final, NewType
+from typing import Final, Literal, NewType, get_args
 
 NodeId = NewType("NodeId", int)
 """ID of a replica, from 1 to `NODE_ID_MAX`."""
@@ -26,6 +26,11 @@ NO_NODE = NodeId(-1)
 
 NO_CLIENT = ClientId(-1)
 """Sentinel for the client of an internal command."""
+
+EngineName = Literal["multipaxos", "epaxos", "primary-backup"]
+
+ENGINE_NAMES: Final[tuple[str, ...]] = get_args(EngineName)
+"""The keys of `consensus.registry.ENGINES`, for programs that have no other need to import the engines."""
 
 LOG_LEVELS: Final = ("debug", "info", "warn", "error", "critical")
 

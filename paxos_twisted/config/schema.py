@@ -22,7 +22,7 @@ from paxos_twisted.common.limits import (
 )
 from paxos_twisted.common.parsing import Duration, did_you_mean, parse_duration
 from paxos_twisted.common.sanitize import quote_value
-from paxos_twisted.common.types import Label
+from paxos_twisted.common.types import EngineName, Label
 from paxos_twisted.config.yaml_loader import KeyPath, YamlValue, format_key_path
 from paxos_twisted.consensus.epaxos.settings import Settings as EPaxosSettings
 from paxos_twisted.consensus.settings import ElectionMode, Settings
@@ -126,10 +126,9 @@ class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         "Name of the cluster. Nodes and clients of other clusters are rejected.",
     ]
     application: Annotated[str, "`bank`, `kv`, `chat`, `auction`, `etcd`, or [your own](new-application.md)."]
-    engine: Annotated[
-        Literal["multipaxos", "epaxos", "primary-backup"],
-        "`multipaxos`, `epaxos` or `primary-backup`: see [engines](engines.md).",
-    ] = "multipaxos"
+    engine: Annotated[EngineName, "`multipaxos`, `epaxos` or `primary-backup`: see [engines](engines.md)."] = (
+        "multipaxos"
+    )
     nodes: Annotated[list[NodeSection], "List of 1, 3, 5, 7 or 9 nodes. `primary-backup` also allows 2, 4, 6 or 8."]
     security: Annotated[
         Literal["tls", "plaintext"],

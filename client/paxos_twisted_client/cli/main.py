@@ -15,24 +15,24 @@ import click
 from click.core import ParameterSource
 
 from paxos_twisted import __version__
-from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, InputError
-from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.apps.reserved import ISOLATING_APPS
-from paxos_twisted.common import text_input
 from paxos_twisted.common.click_support import HintingGroup, add_completion_command, add_help_command
 from paxos_twisted.common.limits import NATIVE_COMMAND_BYTES_MAX
 from paxos_twisted.common.output_file import NamedPath
 from paxos_twisted.common.user_path import UserPath
-from paxos_twisted_client.cli.arguments import DataCommand, list_value_options
-from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
-from paxos_twisted_client.cli.command_parser import CommandBuilder
 from paxos_twisted_client.limits import BENCH_CLIENTS_MAX, BENCH_REQUESTS_MAX, OUTSTANDING_MAX
-from paxos_twisted_client.node_selection import (
+lazy from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, InputError
+lazy from paxos_twisted.apps.registry import APPLICATIONS
+lazy from paxos_twisted.apps.reserved import ISOLATING_APPS
+lazy from paxos_twisted.common import text_input
+lazy from paxos_twisted_client.cli import bench_command, manual_mode, pools, single_command
+lazy from paxos_twisted_client.cli.arguments import DataCommand, list_value_options
+lazy from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
+lazy from paxos_twisted_client.cli.command_parser import CommandBuilder
+lazy from paxos_twisted_client.core import codec
+lazy from paxos_twisted_client.node_selection import (
     FIRST,
     SELECTION_STRATEGIES,
 )
-lazy from paxos_twisted_client.cli import bench_command, manual_mode, pools, single_command
-lazy from paxos_twisted_client.core import codec
 
 EXIT_CODES_HELP: Final = """\b
 Exit codes:

@@ -3,12 +3,12 @@
 import click
 
 from paxos_twisted import __version__
-from paxos_twisted.apps.cli import load_app_cli
 from paxos_twisted.apps.cli_option import ApplicationType
-from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.stdio import standard_streams
-from paxos_twisted_client.cli.lock_command import lock_command
-from paxos_twisted_client.cli.main import build_cli
+lazy from paxos_twisted.apps.cli import load_app_cli
+lazy from paxos_twisted.apps.registry import APPLICATIONS
+lazy from paxos_twisted_client.cli.lock_command import lock_command
+lazy from paxos_twisted_client.cli.main import build_cli
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"], "allow_interspersed_args": False})

@@ -6,10 +6,10 @@ from typing import Any
 
 import click
 
-from paxos_twisted.cli.command_line import READ_ONLY_COMMANDS
 from paxos_twisted.common.limits import NODES_MAX
 from paxos_twisted.common.output_file import NamedPath
-from paxos_twisted.config.discovery import LOCAL_DIRECTORY, AmbiguousClusterError, discover_cluster_dir
+lazy from paxos_twisted.cli.command_line import READ_ONLY_COMMANDS
+lazy from paxos_twisted.config.discovery import LOCAL_DIRECTORY, AmbiguousClusterError, discover_cluster_dir
 
 
 def directory_option[Function: Callable[..., Any]](function: Function) -> Function:

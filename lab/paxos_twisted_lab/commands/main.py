@@ -10,31 +10,32 @@ from types import FrameType
 from typing import Any, Final, NoReturn
 
 import click
-from rich.console import Console, Group
-from rich.text import Text
+lazy from rich.console import Console, Group
 lazy from rich.live import Live
+lazy from rich.text import Text
 
 from paxos_twisted import __version__
-from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES, is_available
 from paxos_twisted.apps.cli_option import application_option
-from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.click_group import ProgramGroup
 from paxos_twisted.cli.command_line import EXIT_CODES_HELP, EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN, fail
 from paxos_twisted.cli.engine_option import new_engine_option
-from paxos_twisted.cli.tables import render_cluster_status
-from paxos_twisted.common.console import make_console
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.common.text_input import FileError
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.common.user_path import UserPath
-from paxos_twisted.config.config import Config, ConfigError, load
-from paxos_twisted.config.discovery import LOCAL_DIRECTORY
 from paxos_twisted.config.option_aliases import OptionAlias, expand_aliases
-from paxos_twisted.config.render import ServiceKeys, choose_engine
-from paxos_twisted.security.identity import IdentityError
 from paxos_twisted_lab.commands.command_line import directory_option, f_option
-from paxos_twisted_lab.local.cluster import (
+lazy from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES, is_available
+lazy from paxos_twisted.apps.registry import APPLICATIONS
+lazy from paxos_twisted.cli.tables import render_cluster_status
+lazy from paxos_twisted.cli.watch import TracePrinter, make_live_merger
+lazy from paxos_twisted.common.console import make_console
+lazy from paxos_twisted.config.config import Config, ConfigError, load
+lazy from paxos_twisted.config.discovery import LOCAL_DIRECTORY
+lazy from paxos_twisted.config.render import ServiceKeys, choose_engine
+lazy from paxos_twisted.security.identity import IdentityError
+lazy from paxos_twisted_lab.local.cluster import (
     CONFIG_FILE,
     EXITED,
     PAUSED,
@@ -43,11 +44,10 @@ from paxos_twisted_lab.local.cluster import (
     LocalCluster,
     has_cluster,
 )
-from paxos_twisted_lab.local.ports import are_free
-from paxos_twisted_lab.roles.loader import RoleError
-from paxos_twisted_lab.script import read_script
-lazy from paxos_twisted.cli.watch import TracePrinter, make_live_merger
+lazy from paxos_twisted_lab.local.ports import are_free
 lazy from paxos_twisted_lab.roles.handler_checks import check_handlers
+lazy from paxos_twisted_lab.roles.loader import RoleError
+lazy from paxos_twisted_lab.script import read_script
 
 REFRESH_INTERVAL_S: Final = 0.25
 
@@ -133,6 +133,8 @@ def main() -> None:
     """Run the `paxoscluster` console script."""
     try:
         cli.main(expand_aliases(sys.argv[1:], OPTION_ALIASES), prog_name="paxoscluster")
+    except SystemExit:  # Every run ends this way, and matching it against the classes below would import them.
+        raise
     except (ClusterError, IdentityError, OSError) as error:
         fail(str(error))
     except ConfigError as error:

@@ -1,40 +1,40 @@
 """The `paxossim` command-line interface."""
 
 import random
-import secrets
 import shlex
 import sys
 from collections.abc import Callable, Iterator
 from functools import partial
-from importlib import resources
 from pathlib import Path
 from string import ascii_uppercase
 from typing import Any
+lazy import secrets
+lazy from importlib import resources
 
 import click
-from rich.console import Console
+lazy from rich.console import Console
 
 from paxos_twisted import __version__
-from paxos_twisted.apps.cli_option import application_option
 from paxos_twisted.cli.click_group import ProgramGroup
 from paxos_twisted.cli.watch import TracePrinter, filter_options, parse_filter
-from paxos_twisted.common.console import make_console
 from paxos_twisted.common.output_file import STANDARD_STREAM, OutputFile, OutputFileType, replace_file
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.common.text_input import FileError
+from paxos_twisted.common.types import ENGINE_NAMES
 from paxos_twisted.common.user_path import UserPath
-from paxos_twisted.observability.recording.page import render_player
-from paxos_twisted.observability.traces.trace_types import TraceLine
-from paxos_twisted_lab.roles.loader import HANDLERS, MEMORY_BYTES_MAX, RoleError, load_roles
-from paxos_twisted_lab.script import Script, read_script
-from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.counterexamples.core_rules import CORE_RULES
-from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions, Trace
+lazy from paxos_twisted.apps.cli_option import application_option
+lazy from paxos_twisted.common.console import make_console
+lazy from paxos_twisted.observability.recording.page import render_player
+lazy from paxos_twisted.observability.traces.trace_types import TraceLine
 lazy from paxos_twisted_lab.isolation import Worker, WorkerError
 lazy from paxos_twisted_lab.roles.handler_checks import check_handlers
+lazy from paxos_twisted_lab.roles.loader import HANDLERS, MEMORY_BYTES_MAX, RoleError, load_roles
+lazy from paxos_twisted_lab.script import Script, read_script
 lazy from paxos_twisted_lab.simulator import mutants, mutation, scenario, scenarios, swarm
 lazy from paxos_twisted_lab.simulator.counterexamples import counterexample as counterexamples
 lazy from paxos_twisted_lab.simulator.counterexamples import custom_roles, gallery
+lazy from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions, Trace
 
 EXIT_VIOLATION = 3
 """The exit code for an invariant violation or an undetected or broken mutant."""
@@ -58,7 +58,7 @@ def _add_config_options(command: Callable[..., Any]) -> Callable[..., Any]:
             help="Cluster size. With 0, the seed determines it.",
         ),
         application_option,
-        click.option("--engine", default="multipaxos", show_default=True, type=click.Choice(sorted(ADAPTERS))),
+        click.option("--engine", default="multipaxos", show_default=True, type=click.Choice(sorted(ENGINE_NAMES))),
     ):
         command = option(command)
     return command
@@ -367,7 +367,7 @@ def record(file: OutputFile, name: str) -> None:
 
 @cli.command("mutants")
 @click.argument("names", nargs=-1, metavar="[RULE]...")
-@click.option("--engine", type=click.Choice(sorted(ADAPTERS)), help="Include only this engine's rules.")
+@click.option("--engine", type=click.Choice(sorted(ENGINE_NAMES)), help="Include only this engine's rules.")
 @click.option("--all", "is_all", is_flag=True, help="Disable each rule in turn.")
 @click.option(
     "--record",
@@ -447,7 +447,7 @@ def exercise(runs: int, seed: int | None) -> None:
 
 @cli.command("gallery")
 @click.argument("file", type=OutputFileType(), default="gallery.html")
-@click.option("--engine", type=click.Choice(sorted(ADAPTERS)), help="Include only this engine's rules.")
+@click.option("--engine", type=click.Choice(sorted(ENGINE_NAMES)), help="Include only this engine's rules.")
 @click.option("--jobs", default=2, show_default=True, type=click.IntRange(1, 64), help="Number of worker processes.")
 def gallery_command(file: OutputFile, engine: str | None, jobs: int) -> None:
     """Write an HTML gallery of counterexamples.

@@ -3,12 +3,12 @@
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from paxos_twisted.apps.bank.error_messages import format_bank_error
 from paxos_twisted.apps.bank.limits import BANK_ACCOUNT_MAX, FIRST_TEST_ACCOUNT
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, BankOp, BankResult
-from paxos_twisted.apps.bank.workload import BankWorkload
 from paxos_twisted.apps.cli import AppCli, CliArgument, CliCommand
 from paxos_twisted.common.sanitize import escape_control_chars
+lazy from paxos_twisted.apps.bank.error_messages import format_bank_error
+lazy from paxos_twisted.apps.bank.workload import BankWorkload
 
 INTEGER_MAX: Final = 2**63 - 1
 """The largest integer in the wire format. The state machine enforces its own, lower limit."""

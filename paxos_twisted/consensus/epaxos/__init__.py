@@ -6,9 +6,9 @@ it as [EP*] and the original paper as [EP]. `docs/protocol-rules.md` lists the d
 The original recovery procedure is not used because it has a published safety bug.
 """
 
-from paxos_twisted.consensus.epaxos.execution import execution_order
-from paxos_twisted.consensus.epaxos.quorums import fast_quorum, slow_quorum, thrifty_peers
-from paxos_twisted.consensus.epaxos.replica import EPaxos
-from paxos_twisted.consensus.epaxos.settings import Settings
+lazy from paxos_twisted.consensus.epaxos.execution import execution_order
+lazy from paxos_twisted.consensus.epaxos.quorums import fast_quorum, slow_quorum, thrifty_peers
+lazy from paxos_twisted.consensus.epaxos.replica import EPaxos
+lazy from paxos_twisted.consensus.epaxos.settings import Settings
 
 __all__ = ["EPaxos", "Settings", "execution_order", "fast_quorum", "slow_quorum", "thrifty_peers"]
