@@ -28,7 +28,7 @@ from paxos_twisted.apps.etcd.limits import (
 )
 from paxos_twisted.apps.etcd.operations import OPEN_END, KeyValue
 from paxos_twisted.apps.etcd.tombstones import Tombstone, TombstoneIndex
-from paxos_twisted.statemachine.tables.table import Table, UndoEntry, roll_back
+from paxos_twisted.statemachine.tables.table import EncodedRows, Table, UndoEntry, roll_back
 
 PURGED_KEYS_PER_SPLIT: Final = 32
 """Number of keys that a put purges when it splits a tombstone. This bounds the number of tombstones."""
@@ -119,6 +119,16 @@ class HistoryIndex:
         return changes[bisect_left(changes, position, key=_get_position)]
 
 
+class KeyTable(IndexedTable[bytes, KeyValue, KeyIndex]):
+    """The current version of each key."""
+
+    __slots__ = ()
+
+    def decode(self, rows: EncodedRows) -> list[tuple[bytes, KeyValue]]:
+        """Decode a snapshot's rows, keeping only one of the two copies of each key."""
+        return [(row.key if row.key == key else key, row) for key, row in super().decode(rows)]
+
+
 class Store:
     """The keys and their history. Writes share one new revision until `commit` or `abort`."""
 
@@ -134,7 +144,7 @@ class Store:
     """Whether the tables are empty only because a snapshot is being loaded."""
 
     def __init__(self) -> None:
-        self.keys: IndexedTable[bytes, KeyValue, KeyIndex] = IndexedTable("keys", bytes, KeyValue, KeyIndex)
+        self.keys = KeyTable("keys", bytes, KeyValue, KeyIndex)
         self.history: IndexedTable[int, Change, HistoryIndex] = IndexedTable("history", int, Change, HistoryIndex)
         self.counters: Table[int, Counters] = Table("counters", int, Counters, validate=False)
         self.tombstones: IndexedTable[int, Tombstone, TombstoneIndex] = IndexedTable(
@@ -251,6 +261,7 @@ class Store:
         if previous is None:
             self.keys[key] = KeyValue(key, self.revision, self.revision, 1, value, lease)
         else:
+            key = previous.key  # All versions share one copy.
             self.keys[key] = KeyValue(key, previous.create_revision, self.revision, previous.version + 1, value, lease)
 
     def delete(self, key: bytes) -> None:
@@ -282,7 +293,7 @@ class Store:
         position = self.end_position
         self.revision = self._committed.revision + 1
         self.end_position = position + 1
-        self.history[position] = Change(position, self.revision, key, previous)
+        self.history[position] = Change(position, self.revision, key if previous is None else previous.key, previous)
         return previous
 
     # Tombstones

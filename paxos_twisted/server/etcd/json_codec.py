@@ -5,10 +5,11 @@ Fields keep their original names, bytes are base64, 64-bit integers are strings,
 
 import json
 import re
-from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import cache
 from typing import Any, Final
 
+import msgspec
 from google.protobuf import json_format
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
@@ -22,6 +23,8 @@ VALUES_MAX: Final = 4096
 
 _BASE64: Final = re.compile(r"[A-Za-z0-9+/_\r\n-]*+[=\r\n]*+")
 _DECODER: Final = json.JSONDecoder()
+
+_encode: Final = msgspec.json.Encoder().encode
 
 
 def decode_request(message_type: type[Message], data: bytes | bytearray) -> Message:
@@ -97,12 +100,7 @@ def _prepare_value(field: Any, name: str, value: object) -> object:
 
 def encode_response(message: Message) -> bytes:
     """Return the JSON of a small message."""
-    return b"{%s}" % b",".join(
-        [
-            (b'"%s":[%s]' if field.is_repeated else b'"%s":%s') % (field.name.encode(), _encode_field(field, value))
-            for field, value in message.ListFields()
-        ]
-    )
+    return _encode(_to_dict(message))
 
 
 def encode_in_steps(message: LazyMessage) -> Iterator[bytes]:
@@ -130,16 +128,26 @@ def encode_in_steps(message: LazyMessage) -> Iterator[bytes]:
 
 def _encode_field(field: Any, value: Any) -> bytes:
     """Encode a field's value, or the elements of a repeated field without their brackets."""
-    if field.is_repeated:
-        return b",".join([_encode_value(field, item) for item in value])
-    return _encode_value(field, value)
+    encoded = _encode(_get_conversion(field)[1](value))
+    return encoded[1:-1] if field.is_repeated else encoded
 
 
-def _encode_value(field: Any, value: Any) -> bytes:
-    if type(value) is bytes:
-        return b'"%s"' % b64encode(value)
+def _to_dict(message: Message) -> dict[str, Any]:
+    fields = {}
+    for field, value in message.ListFields():
+        name, convert = _get_conversion(field)
+        fields[name] = convert(value)
+    return fields
+
+
+@cache
+def _get_conversion(field: Any) -> tuple[str, Callable[[Any], Any]]:
+    """Return a field's name, and the function that prepares its value for msgspec, which encodes bytes as base64."""
+    convert: Callable[[Any], Any]
     if field.message_type is not None:
-        return encode_response(value)
-    if field.enum_type is not None:
-        value = field.enum_type.values_by_number[value].name
-    return b'"%d"' % value if type(value) is int else json.dumps(value).encode()
+        convert = _to_dict
+    elif field.enum_type is not None:
+        convert = {value.number: value.name for value in field.enum_type.values}.__getitem__
+    else:
+        convert = {FieldDescriptor.TYPE_BYTES: bytes, FieldDescriptor.TYPE_BOOL: bool}.get(field.type, str)
+    return field.name, (lambda items: list(map(convert, items))) if field.is_repeated else convert
