@@ -267,8 +267,8 @@ INTERFACES = {"blocking": Blocking, "asyncio": Interface, "Twisted": Twisted, "g
 def _repeat(api: Interface, callers: int, call: Callable[[int], Any]) -> Operation:
     """Return an operation in which each caller makes one call, with its own number as the argument."""
 
-    async def call_and_wait(number: int) -> None:
-        await api.wait(call(number))
+    async def call_and_wait(number: int) -> Any:
+        return await api.wait(call(number))
 
     if callers == 1:
         return lambda: call_and_wait(0)
@@ -413,6 +413,9 @@ WORKLOADS = {
     "timers": _timers,
 }
 
+LISTINGS = frozenset({"list", "history", "query"})
+"""The workloads whose operation returns as many items as the job's size."""
+
 
 # Measurement
 
@@ -430,7 +433,9 @@ async def _measure(api: Interface) -> None:
 
     async with api.exits:
         operation = await WORKLOADS[job.workload](api, job.size)
-        await operation()  # This opens the connections.
+        result = await operation()  # This opens the connections.
+        if job.workload in LISTINGS and len(result) != job.size:  # A shortened reply would pass for a fast one.
+            raise RuntimeError(f"{job.workload} has returned {len(result)} items instead of {job.size}")
         before = read_clocks()
         count = 0
         while not count or time.perf_counter() < before.elapsed_s + job.seconds:
