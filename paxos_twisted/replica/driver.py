@@ -761,7 +761,7 @@ class Driver:
 
     def end_epoch(self, reconfiguration: Reconfiguration) -> None:
         """Shut down the engine and notify the host after a reconfiguration has been applied."""
-        # Ticking and resigning announce the final decisions to peers immediately.
+        # Ticking and resigning announce the final decisions to peers immediately. EPaxos also writes its commits then.
         self.engine.on_tick(self.now_ms)
         self.engine.resign(StepDownCause.RECONFIGURED)
         output = self.engine.take_output()

@@ -103,6 +103,7 @@ class Journal:
 
     def write_commits(self) -> None:
         """Write the queued commits, using one compact record for those whose commands are already in the log."""
+        self._unwritten_bytes = 0
         if not self._unwritten_commits:
             return
         commits = []
@@ -112,7 +113,6 @@ class Journal:
             else:
                 self.write(instance)
         self._unwritten_commits.clear()
-        self._unwritten_bytes = 0
         self.recorded_position = self.position
         if commits:
             self.outbox.persist(CommitBatchRecord(self.position, tuple(commits)))

@@ -522,12 +522,13 @@ def test_only_votes_and_the_fast_commit_are_synced() -> None:
     assert [cluster[node].recorded_adu for node in cluster.ids] == [9, 8, -1]
 
 
-@pytest.mark.parametrize("cause", ["heartbeat", "shutdown"])
+@pytest.mark.parametrize("cause", ["tick", "shutdown"])
 def test_waiting_commits_are_written_without_further_commands(cause: str) -> None:
     cluster = start_cluster(3)
     commit_without_time_passing(cluster, cluster.make_command(1))
-    if cause == "heartbeat":
-        cluster.run(SETTINGS.heartbeat_ms)
+    if cause == "tick":
+        cluster.tick(3, ms=1)
+        cluster.deliver_all()
     else:
         cluster[3].persist_adu()
         cluster.deliver_all()

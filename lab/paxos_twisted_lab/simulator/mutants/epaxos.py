@@ -148,14 +148,14 @@ def _executed_before_durable(patch: Any) -> None:
     caught_by={"promise-integrity"},
 )
 def _heartbeat_before_commits(patch: Any) -> None:
-    send_heartbeat = EPaxos._send_heartbeat
+    on_tick = EPaxos.on_tick
 
-    def mutated_send_heartbeat(self: EPaxos) -> None:
+    def mutated_on_tick(self: EPaxos, now_ms: int) -> None:
         waiting, self.journal._unwritten_commits = self.journal._unwritten_commits, []
-        send_heartbeat(self)
-        self.journal._unwritten_commits = waiting
+        on_tick(self, now_ms)
+        self.journal._unwritten_commits += waiting
 
-    patch(EPaxos, "_send_heartbeat", mutated_send_heartbeat)
+    patch(EPaxos, "on_tick", mutated_on_tick)
 
 
 @epaxos(
