@@ -71,9 +71,9 @@ print(*sys.modules, file=sys.stderr)
 """Requests the help and the completions of every command of a program, and then its version."""
 
 
-def list_imports(program: str, arguments: str, expected_output: str, script: str = RUN) -> set[str]:
+def list_imports(program: str, arguments: str, expected_output: str, script: str = RUN, stdin: str = "") -> set[str]:
     command = [sys.executable, "-c", script, ENTRY_POINTS[program], *arguments.split()]
-    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    result = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False)
     assert expected_output in result.stdout, result.stderr
     modules = set(result.stderr.splitlines()[-1].split())
     assert "paxos_twisted" in modules, result.stderr
@@ -93,6 +93,11 @@ def test_node_help_and_version_load_no_networking_code_after_other_options() -> 
 def test_single_command_loads_no_framework() -> None:
     arguments = "--endpoints 127.0.0.1:1 --plaintext --timeout 1ms --json balance 1"
     assert not {"twisted", "asyncio", "rich"} & list_imports("bankclient", arguments, '"timeout"')
+
+
+@pytest.mark.parametrize("program", ["bankclient", "kvclient"])
+def test_piped_input_loads_no_line_editor(program: str) -> None:
+    assert "prompt_toolkit" not in list_imports(program, "--endpoints 127.0.0.1:1 --plaintext", "help", stdin="help\n")
 
 
 @pytest.mark.parametrize("program", ["paxosctl", "paxoscluster", "paxossim", "paxosclient"])

@@ -25,9 +25,10 @@ from paxos_twisted_client.cli.outcomes import (
     get_exit_code,
     outcome_to_json,
 )
+from paxos_twisted_client.cli.prompt_terminal import PromptTerminal
 from paxos_twisted_client.cli.reactor import execute
 from paxos_twisted_client.cli.slash_commands import split_slash_command
-from paxos_twisted_client.cli.terminal import PromptCanceledError, PromptTerminal, Terminal, print_line
+from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, print_line
 from paxos_twisted_client.core.executor import RequestExecutor
 from paxos_twisted_client.core.incarnation import RECOVERED
 from paxos_twisted_client.core.pool import Pool

@@ -17,8 +17,9 @@ from paxos_twisted_client.cli.outcomes import EXIT_USAGE
 from paxos_twisted_client.cli.pools import make_silent_pool_factory
 from paxos_twisted_client.cli.reactor import run_reactor
 from paxos_twisted_client.cli.repl import Repl
-from paxos_twisted_client.cli.terminal import PipeTerminal, PromptTerminal, Terminal
+from paxos_twisted_client.cli.terminal import PipeTerminal, Terminal
 from paxos_twisted_client.core.pool import Pool
+lazy from paxos_twisted_client.cli.prompt_terminal import PromptTerminal
 
 
 class ManualMode(Protocol):

@@ -7,14 +7,21 @@ from typing import Any, Final
 
 import click
 
-from paxos_twisted.api import Declined
 from paxos_twisted.apps.auction.limits import (
     AUCTION_BIDDER_CHARACTERS_MAX,
     AUCTION_DURATION_MS_MAX,
     AUCTION_NAME_CHARACTERS_MAX,
     DEFAULT_DURATION_MS,
 )
-from paxos_twisted.apps.auction.operations import (
+from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, InputError, is_inherited_from_env
+from paxos_twisted.apps.reserved import TEST_PREFIX
+from paxos_twisted.common.names import is_valid_name
+from paxos_twisted.common.parsing import parse_duration
+from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.time_format import format_time
+from paxos_twisted.common.words import format_command
+lazy from paxos_twisted.api import Declined
+lazy from paxos_twisted.apps.auction.operations import (
     DEFAULT_AUCTION,
     AuctionOp,
     AuctionResult,
@@ -26,14 +33,7 @@ from paxos_twisted.apps.auction.operations import (
     Status,
     explain_failed_bid,
 )
-from paxos_twisted.apps.auction.state_machine import AuctionList, AuctionStatus, BidResult
-from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, InputError, is_inherited_from_env
-from paxos_twisted.apps.reserved import TEST_PREFIX
-from paxos_twisted.common.names import is_valid_name
-from paxos_twisted.common.parsing import parse_duration
-from paxos_twisted.common.sanitize import escape_control_chars
-from paxos_twisted.common.time_format import format_time
-from paxos_twisted.common.words import format_command
+lazy from paxos_twisted.apps.auction.state_machine import AuctionList, AuctionStatus, BidResult
 
 INTEGER_MAX: Final = 2**63 - 1
 """The largest integer in the wire format. The state machine enforces its own, lower limit."""

@@ -8,22 +8,22 @@ from typing import Any, Final
 
 import click
 
-from paxos_twisted.api import Declined
-from paxos_twisted.apps.chat.limits import (
-    CHAT_AUTHOR_CHARACTERS_MAX,
-    CHAT_BODY_CHARACTERS_MAX,
-    CHAT_PAGE_MESSAGES_MAX,
-    CHAT_ROOM_CHARACTERS_MAX,
-)
-from paxos_twisted.apps.chat.message_ids import derive_message_id
-from paxos_twisted.apps.chat.operations import ChatOp, ChatResult, History, Post, Remove, Rooms
-from paxos_twisted.apps.chat.state_machine import ChatMessage, Page, Posted, Removed, RoomList
 from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, InputError, is_inherited_from_env
 from paxos_twisted.apps.reserved import TEST_PREFIX
 from paxos_twisted.common.names import is_valid_name
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.time_format import format_time, format_time_of_day
 from paxos_twisted.common.words import format_command
+lazy from paxos_twisted.api import Declined
+lazy from paxos_twisted.apps.chat.limits import (
+    CHAT_AUTHOR_CHARACTERS_MAX,
+    CHAT_BODY_CHARACTERS_MAX,
+    CHAT_PAGE_MESSAGES_MAX,
+    CHAT_ROOM_CHARACTERS_MAX,
+)
+lazy from paxos_twisted.apps.chat.message_ids import derive_message_id
+lazy from paxos_twisted.apps.chat.operations import ChatOp, ChatResult, History, Post, Remove, Rooms
+lazy from paxos_twisted.apps.chat.state_machine import ChatMessage, Page, Posted, Removed, RoomList
 
 DEFAULT_ROOM: Final = "hall"
 

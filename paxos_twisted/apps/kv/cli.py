@@ -7,7 +7,6 @@ from typing import Any, Final
 import click
 
 from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand
-from paxos_twisted.apps.kv.error_messages import format_kv_error
 from paxos_twisted.apps.kv.limits import (
     KV_COUNTER_MAX,
     KV_COUNTER_MIN,
@@ -31,9 +30,10 @@ from paxos_twisted.apps.kv.state_machine import (
     Put,
     Value,
 )
-from paxos_twisted.apps.kv.workload import BENCH_KEYS_MAX, DISTRIBUTIONS, KINDS, UNIFORM, ZIPF, KvWorkload
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.words import format_command, format_text
+lazy from paxos_twisted.apps.kv.error_messages import format_kv_error
+lazy from paxos_twisted.apps.kv.workload import BENCH_KEYS_MAX, DISTRIBUTIONS, KINDS, UNIFORM, ZIPF, KvWorkload
 
 
 def _parse_key(text: str) -> str:
