@@ -270,7 +270,7 @@ class RequestExecutor:
         succeeded = all(map(self._compare, txn.compare))
         steps: list[Any] = []
         for step in txn.success if succeeded else txn.failure:
-            if type(step) is Put:
+            if type(step) is Put and (step.lease or step.ignore_value or step.ignore_lease):  # No other put can fail.
                 self._check_put(step)
             elif type(step) is Range and step.revision:  # Only in a transaction does etcd check negative revisions.
                 self._check_revision(step.revision)

@@ -103,7 +103,8 @@ def _collect_writes(
             failure_puts, failure_deletes = _collect_writes(nested[step.index].failure, nested)
             add_puts(success_puts | failure_puts)
             deletes += success_deletes + failure_deletes
-    for step in branch:
-        if type(step) is Put:
-            add_puts({step.key})
+    keys = [step.key for step in branch if type(step) is Put]
+    if len(distinct_keys := set(keys)) < len(keys):
+        raise RequestError(errors.DUPLICATE_KEY)
+    add_puts(distinct_keys)
     return puts, deletes
