@@ -35,9 +35,11 @@ def test_runs_with_pinned_clients_pass(engine: str) -> None:
 def test_pinned_clients_find_a_stale_read(mutant: str, nodes: int, seeds_max: int) -> None:
     """The budgets are over ten times the mean number of seeds, so that a change in timing does not exhaust them."""
     config = SimConfig(nodes=nodes)
-    with apply_mutant(MUTANTS[mutant]):
-        runs = (run_seed(seed, config=config) for seed in find_pinned_seeds(config, seeds_max))
-        failure = next((run for run in runs if run.error), None)
-    assert failure is not None, f"{mutant} was not caught in {seeds_max} seeds"
-    assert failure.error.startswith("linearizability")
-    assert not run_seed(failure.seed, config=config).error, f"seed {failure.seed} also fails without {mutant}"
+    for seed in find_pinned_seeds(config, seeds_max):
+        with apply_mutant(MUTANTS[mutant]):
+            error = run_seed(seed, config=config).error
+        if error:
+            assert not run_seed(seed, config=config).error, f"seed {seed} also fails without {mutant}"
+        if error.startswith("linearizability"):  # A mutant changes the timing, so it can cause other failures too.
+            return
+    pytest.fail(f"{mutant} caused no stale read in {seeds_max} seeds")
