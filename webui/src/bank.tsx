@@ -146,7 +146,7 @@ function Balances() {
           </div>
         ))}
         <div class="sum">
-          <dt>Total</dt>
+          <dt>Total of 1–3</dt>
           <dd>{report.value?.total ?? "–"}</dd>
         </div>
       </dl>

@@ -1,8 +1,9 @@
 // The history of a real cluster: each node's role, links and faults over time, and the event list.
 //
-// This module stores only what the nodes have reported, and computes the history from all of it whenever something is
-// added. The order in which reports arrive therefore has no effect, and a page that watched, a reloaded page and an
-// export show the same history for the same reports. Times are recording times in milliseconds.
+// This module stores only what the nodes and the owner of their processes have reported, and computes the history from
+// all of it whenever something is added. The order in which reports arrive therefore has no effect, and a page that
+// watched, a reloaded page and an export show the same history for the same reports. Times are recording times in
+// milliseconds.
 import { listEvents, type ReportedEvent } from "./reported_events";
 import { isUnavailable, lastIndexAt, type Event, type Recording, type RecordingSegment, type State } from "./recording";
 
@@ -98,6 +99,9 @@ export class ClusterHistory {
   /** Record that a node has been silent since time t. What it did between its last segment and t is unknown. */
   addSilence(node: number, role: Silence, t: number): void {
     const { reports, reportedUntil } = this.nodes.get(node)!;
+    // No peer may be running to report this crash. If the page has only ever found the node down, its time is unknown.
+    if (role === "down" && reports.length && reports.at(-1)!.role !== "down")
+      this.addEvents(node, [{ t, node, kind: "fault", status: "down", text: `Node ${node} is down.` }]);
     if (reports.at(-1)?.isOwn) this.append(reports, { ...NO_REPORT, t: reportedUntil });
     this.append(reports, { ...NO_REPORT, role, t });
   }

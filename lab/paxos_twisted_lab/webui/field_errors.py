@@ -24,7 +24,7 @@ class FieldError(ValueError):
 def suggest(word: str, choices: Collection[str]) -> str:
     """Return the end of a message about an unknown word: the closest of the `choices`, or else all of them."""
     closest = get_close_matches(word, choices, 1, 0.75)
-    return f"did you mean {closest[0]!r}?" if closest else f"choose from {', '.join(choices)}"
+    return f"did you mean {str(closest[0])!r}?" if closest else f"choose from {', '.join(choices)}"
 
 
 def convert_document[T](document: YamlValue, struct_type: type[T]) -> T:

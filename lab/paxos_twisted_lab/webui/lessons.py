@@ -61,7 +61,8 @@ def _read_lesson(file: Path) -> Lesson:
     except FieldError as error:
         match keys := error.keys:
             case ("tasks", int(index), *_):
-                cause = f"task {index + 1}: {error}"
+                # Teachers count tasks from 1, so the path's own index would contradict this number.
+                cause = f"task {index + 1}: {str(error).removeprefix(f'tasks[{index}]').lstrip('.: ')}"
             case _:
                 cause = str(error)
         while keys not in lines:

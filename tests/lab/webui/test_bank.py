@@ -228,3 +228,4 @@ def test_large_amounts_are_exact_and_every_client_is_in_view(tmp_path: Path) -> 
         expect_balances(page, "0 0 10,000,000,000,000,027 10,000,000,000,000,027")
         page.resize(390, 720)
         page.wait(f"innerWidth === 390 && {FIND_HIDDEN_PARTS}.length === 0")
+        assert page.run("document.querySelector('.middle form').getBoundingClientRect().bottom + scrollY") < 500

@@ -67,6 +67,8 @@ def test_ordinary_variant_gives_the_same_lesson(tmp_path: Path, data: bytes, nam
         ("deliver Accept", "deliver accept", 15, "unknown message 'accept'; did you mean 'Accept'?"),
         (">follower", ">folower", 15, "unknown node 'folower'"),
         ("delivered: Accept", "delivered: Acept", 16, "task 1: unknown message 'Acept'"),
+        ("delivered: Accept", "event: elcted", 16, "did you mean 'elected'?"),
+        ("delivered: Accept", "down: two", 16, "task 1: goal.down: Expected"),
         ("delivered:", "deliverd:", 16, "unknown key 'deliverd'"),
         ("request 3", "request 4", 18, "unknown node '4'"),
         ("- request 3", "- wait", 18, "task 1: 'wait': the student has no such button"),

@@ -213,6 +213,26 @@ def test_outage_of_all_nodes_is_shown_while_it_lasts_and_afterwards(tmp_path):
         view.wait_for_headline("There is no quorum. Nodes 1 and 3 are down.")
 
 
+def test_crashes_that_no_peer_sees_are_listed_and_survive_a_reload(tmp_path):
+    with open_live_view(tmp_path) as view:
+        outage = "There is no quorum. Nodes 1, 2 and 3 are down."
+        before = view.wait_for_headline(r"Node \d leads. All nodes are up.")["events"]
+        view.cluster.pause(1, 2, 3)  # None of them can see another one die.
+        view.cluster.kill(1, 2, 3)
+        view.wait_for_headline(outage)
+        view.load()  # Finding the nodes down is not another crash.
+        view.wait_for_headline(outage)
+        outage_date = view.page.run("Date.now()")
+        view.cluster.start()
+        view.wait_for_headline(r"Node \d leads. All nodes are up.")
+        view.load()
+        events = view.wait_for_headline(r"Node \d leads. All nodes are up.")["events"]
+        for crash in (f"Node {node} is down." for node in (1, 2, 3)):
+            assert events.count(crash) == before.count(crash) + 1
+        state = f"page.recording.value.state(node, {outage_date} - page.recording.value.date)"
+        assert view.page.run(f"[1, 2, 3].map(node => {state}.role)") == ["down"] * 3
+
+
 def test_page_follows_faults_that_paxosctl_sets(tmp_path):
     rule = "*->* loss=0.05 delay=20ms"
     with open_live_view(tmp_path) as view:
