@@ -270,10 +270,11 @@ class PaxosViewService(ViewService):
             outbox.send((peer,), ViewSnapshot(node, self.paxos.adu, self.view))
         if views and self.paxos.leader == node:
             outbox.send(self.paxos.peers, ViewDecided(node, views[-1]))
-        if self.paxos.adu - self._snapshot_slot >= VIEW_SNAPSHOT_INTERVAL:
-            self.write_snapshot()
         if self.pending_change is not None and self.pending_change.view_number < self.view.number:
             self.pending_change = None
+        if self.paxos.adu - self._snapshot_slot >= VIEW_SNAPSHOT_INTERVAL:
+            self.write_snapshot()
+            views += self.drain()  # The compaction's records would otherwise wait for an unrelated input.
         return views
 
     @property
