@@ -15,13 +15,9 @@ from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 class ManualElection(ElectionPolicy):
     """A policy that starts phase 1 only on request, and promises any round that the acceptor may promise."""
 
-    replaces_impaired_leader = False
-
     def __init__(self, engine: MultiPaxos) -> None:
         """Create a policy that follows the same leader as the current one of `engine`."""
-        super().__init__(
-            engine.node, engine.election.campaign_ms, Random(0), engine.links, engine.voters.disk_allowance
-        )
+        super().__init__(engine.node, engine.election.campaign_ms, Random(0), engine.links, engine.voters)
         self.follow(engine.election.leader, engine.election.leader_rnd, engine.now_ms)
         self.is_phase1_requested = False
 

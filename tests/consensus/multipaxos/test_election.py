@@ -5,10 +5,9 @@ import random
 import pytest
 
 from paxos_twisted.common.types import NO_NODE, NodeId
-from paxos_twisted.consensus.holds import DiskAllowance
 from paxos_twisted.consensus.multipaxos.election import STAGGER_MS, YIELD_MS, StickyElection
 from paxos_twisted.consensus.multipaxos.messages import PreVoteReply
-from tests.consensus.harness import make_idle_links
+from tests.consensus.harness import make_idle_links, make_voters
 
 MEMBERS = [NodeId(1), NodeId(2), NodeId(3)]
 
@@ -21,13 +20,18 @@ STAGGER_CASES = [
 ]
 
 
+def make_election(node: int, size: int = 3) -> StickyElection:
+    voters = make_voters(node, range(1, size + 1))
+    return StickyElection(NodeId(node), size, 250, random.Random(1), make_idle_links(), voters)
+
+
 @pytest.mark.parametrize(
     ("node", "connected", "is_behind", "rank"),
     [case[1:] for case in STAGGER_CASES],
     ids=[case[0] for case in STAGGER_CASES],
 )
 def test_campaigns_are_staggered_after_leader_loss(node: int, connected: list[int], is_behind: bool, rank: int) -> None:
-    election = StickyElection(NodeId(node), 3, 250, random.Random(1), make_idle_links(), DiskAllowance())
+    election = make_election(node)
     election.follow(NodeId(3), 3003, 1000)
     election.on_leader_lost(1000, [NodeId(peer) for peer in connected], is_behind)
     assert election.leader == NO_NODE
@@ -36,7 +40,7 @@ def test_campaigns_are_staggered_after_leader_loss(node: int, connected: list[in
 
 
 def test_pre_vote_is_won_once_by_distinct_majority() -> None:
-    election = StickyElection(NodeId(2), 5, 250, random.Random(1), make_idle_links(), DiskAllowance())
+    election = make_election(2, size=5)
     pre_vote = election.start_campaign(0, -1)
 
     def make_reply(sender: int, campaign_id: int, granted: bool = True) -> PreVoteReply:
@@ -51,18 +55,18 @@ def test_pre_vote_is_won_once_by_distinct_majority() -> None:
 
 
 def test_live_leader_requires_link_and_recent_contact() -> None:
-    election = StickyElection(NodeId(2), 3, 250, random.Random(1), make_idle_links(), DiskAllowance())
+    election = make_election(2)
     assert not election.has_live_leader(0, 800)
     election.follow(NodeId(3), 3003, 100)
     assert election.has_live_leader(900, 800)
     assert not election.has_live_leader(901, 800)
-    election.link_lost = True
+    election.on_link(election.leader, is_up=False)
     assert not election.has_live_leader(200, 800)
 
 
 def test_node_yields_only_once_per_lost_leader() -> None:
     """A candidate that cannot receive replies retries forever, and must not block other campaigns."""
-    election = StickyElection(NodeId(2), 3, 250, random.Random(1), make_idle_links(), DiskAllowance())
+    election = make_election(2)
     election.follow(NodeId(3), 3003, 1000)
     election.on_leader_lost(1000, MEMBERS[:2])
     for now in range(1000, 1000 + YIELD_MS):
@@ -77,9 +81,9 @@ def test_node_yields_only_once_per_lost_leader() -> None:
 
 def test_yield_before_leader_loss_still_applies() -> None:
     """Regression test: a node granted a pre-vote and then deposed the winner with its own campaign."""
-    election = StickyElection(NodeId(1), 3, 250, random.Random(1), make_idle_links(), DiskAllowance())
+    election = make_election(1)
     election.follow(NodeId(3), 3, 990)
-    election.link_lost = True
+    election.on_link(election.leader, is_up=False)
     election.yield_to_candidate(1000)
     election.on_leader_lost(1004, MEMBERS[:2])
     assert not election.is_due(1000 + YIELD_MS - 1)
@@ -89,12 +93,12 @@ def test_yield_before_leader_loss_still_applies() -> None:
 
 
 def test_node_yields_again_after_each_new_leader() -> None:
-    election = StickyElection(NodeId(1), 3, 250, random.Random(1), make_idle_links(), DiskAllowance())
+    election = make_election(1)
     election.on_leader_lost(1000, MEMBERS[:2])
     election.yield_to_candidate(1000)
     for start, leader in ((5000, 2), (9000, 3)):
         election.follow(NodeId(leader), leader, start - 10)
-        election.link_lost = True
+        election.on_link(election.leader, is_up=False)
         election.yield_to_candidate(start)
         election.on_leader_lost(start + 4, MEMBERS[:2])
         assert not election.is_due(start + YIELD_MS - 1)
@@ -102,7 +106,7 @@ def test_node_yields_again_after_each_new_leader() -> None:
 
 
 def test_yield_ends_when_new_leader_is_lost() -> None:
-    election = StickyElection(NodeId(1), 3, 250, random.Random(1), make_idle_links(), DiskAllowance())
+    election = make_election(1)
     election.on_leader_lost(1000, MEMBERS[:2])
     election.yield_to_candidate(1000)
     election.follow(NodeId(2), 5, 1010)
@@ -111,14 +115,14 @@ def test_yield_ends_when_new_leader_is_lost() -> None:
 
 
 def test_leader_of_lower_round_is_ignored() -> None:
-    election = StickyElection(NodeId(2), 3, 250, random.Random(1), make_idle_links(), DiskAllowance())
+    election = make_election(2)
     assert election.follow(NodeId(3), 3003, 0)
     assert not election.follow(NodeId(1), 2001, 10)
     assert election.leader == 3
 
 
 def test_backoff_grows_and_is_bounded() -> None:
-    election = StickyElection(NodeId(2), 3, 250, random.Random(1), make_idle_links(), DiskAllowance())
+    election = make_election(2)
     delays: list[int] = []
     now = 0
     for _ in range(12):

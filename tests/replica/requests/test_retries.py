@@ -63,7 +63,7 @@ def test_command_that_was_held_in_an_earlier_campaign_is_not_dropped_as_a_repeat
     assert isinstance(host.replies.pop(), NoLeader | Redirect)
 
     host.is_disk_stalled = True  # The next campaign stays in phase 1, because the candidate cannot store its promise.
-    candidate.engine.election.candidacy_hold.release()  # It would last for as long as the only quorum is stalled.
+    candidate.engine.election._candidacy_hold.release()  # It would last for as long as the only quorum is stalled.
     while not candidate.accepts_commands:
         assert cluster.now_ms < 10_000, "the node does not campaign again"
         cluster.run(TICK_MS)
