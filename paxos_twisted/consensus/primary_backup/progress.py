@@ -1,22 +1,46 @@
 """The primary's record of replication progress, which determines the commit point.
 
-A slot is committed once it is durable on the primary and on every `required` node: the backups and any joining nodes. A
-node joins the view as follows:
+A slot is committed once it is durable on the primary and on every `required` node: the backups and any joining nodes.
+Each new view starts every peer as a backup or outside. The primary then moves an outside node through these states::
 
-1. The primary streams its log to the node while it continues to commit without it.
-2. When the node has nearly caught up, it becomes `joining`, and commits start to wait for it.
-3. The primary requests the new view only when the node has all committed slots, as well as all slots inherited
-   from the previous view, which may have been committed without the primary's knowledge.
-4. So whenever the new view is decided, its new member has every committed slot.
-5. A request cannot be withdrawn, so nodes in `requested` remain required until the view ends.
+    OUTSIDE ── nearly caught up ──> STREAMING ── has the watermark ──> REQUIRED ── has all committed slots ──> REQUESTED
+       ^                                │                                 │                                       │
+       └────────────────────────────────┴────── falls behind ─────────────┘          a backup in the next view <──┘
+
+Commits wait for the node from `REQUIRED` on. So whenever the next view is decided, its new member has every committed
+slot. `PrimaryState` makes all these transitions.
 """
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from enum import Enum, auto
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.primary_backup.log import LogEntry
 from paxos_twisted.consensus.primary_backup.view import View
+
+
+class FollowerState(Enum):
+    """A peer's part in the primary's current view."""
+
+    OUTSIDE = auto()
+    """It receives no updates, and fetches committed slots by itself."""
+    STREAMING = auto()
+    """It receives updates, but commits do not wait for it yet. They would stall until it has caught up."""
+    REQUIRED = auto()
+    """Commits wait for it. It may become a member once it also has the slots that were inherited from the previous
+    view, which may have been committed without the primary's knowledge."""
+    REQUESTED = auto()
+    """A view that includes it has been requested. That cannot be withdrawn, so it is required until this view ends."""
+    NEW_BACKUP = auto()
+    """It is a member, but would ignore updates, because the NewView still waits for the primary's disk."""
+    BACKUP = auto()
+    """It is a member, and receives updates."""
+
+
+_MEMBER_STATES = FollowerState.NEW_BACKUP, FollowerState.BACKUP
+_JOINING_STATES = FollowerState.REQUIRED, FollowerState.REQUESTED
+_SILENT_STATES = FollowerState.OUTSIDE, FollowerState.NEW_BACKUP
 
 
 class FollowerProgress:
@@ -28,24 +52,23 @@ class FollowerProgress:
         "acked",
         "has_entered",
         "in_flight_bytes",
-        "is_streaming",
         "join_watermark",
         "next_slot",
         "resend_ms",
+        "state",
         "unacked_since_ms",
     )
 
-    def __init__(self, start: Slot, resend_ms: int) -> None:
+    def __init__(self, state: FollowerState, start: Slot, resend_ms: int) -> None:
+        self.state = state
         self.has_entered = False
         """Whether the peer has acknowledged this view."""
-        self.is_streaming = False
-        """Whether the peer receives updates. Backups do once the view is durable, and others when nearly caught up."""
         self.next_slot = start
         """The next slot to send."""
         self.acked: Slot = NO_SLOT
         """The last slot that the peer has acknowledged in this view."""
         self.join_watermark: Slot = NO_SLOT
-        """The slot that the peer must acknowledge to become a joining node."""
+        """The slot that the peer must acknowledge to leave the state `STREAMING`."""
         self.unacked_since_ms: int | None = None
         """The time since which the peer has had unacknowledged entries without making progress, or None."""
         self.resend_ms = resend_ms
@@ -54,6 +77,16 @@ class FollowerProgress:
         """The size of the entries that are sent but not acknowledged."""
         self._sent_ms = 0  # Start of the retransmission timer.
         self._in_flight: deque[tuple[Slot, int, int]] = deque()  # Tuples of (stop slot, size, send time).
+
+    @property
+    def is_member(self) -> bool:
+        """Whether the peer is a backup in this view."""
+        return self.state in _MEMBER_STATES
+
+    @property
+    def is_streaming(self) -> bool:
+        """Whether the peer receives updates."""
+        return self.state not in _SILENT_STATES
 
     def on_sent(self, entry: LogEntry, now_ms: int) -> None:
         """Record that `entry`, which must start at `next_slot`, was sent."""
@@ -142,11 +175,20 @@ class PrimaryState:
         """Whether the slots inherited from another primary are committed."""
         self.acked = NO_SLOT
         """The last slot that is durable locally."""
-        self.followers = {peer: FollowerProgress(start, resend_ms) for peer in peers if peer != node}
-        self.joining: set[NodeId] = set()
-        """Nodes outside the view whose acknowledgments are already required."""
-        self.requested: set[NodeId] = set()
+        self.followers: dict[NodeId, FollowerProgress] = {}
+        for peer in peers:
+            state = FollowerState.NEW_BACKUP if peer in view.members else FollowerState.OUTSIDE
+            self.followers[peer] = FollowerProgress(state, start, resend_ms)
+
+    @property
+    def joining(self) -> set[NodeId]:
+        """The nodes outside the view whose acknowledgments are already required."""
+        return {node for node, follower in self.followers.items() if follower.state in _JOINING_STATES}
+
+    @property
+    def requested(self) -> set[NodeId]:
         """The joining nodes that appear in a requested view change."""
+        return {node for node, follower in self.followers.items() if follower.state is FollowerState.REQUESTED}
 
     @property
     def required(self) -> set[NodeId]:
@@ -166,6 +208,39 @@ class PrimaryState:
         """Return the number of assigned slots that `node` has not acknowledged, or 0 if it is not required."""
         return max(self.end - max(self.followers[node].acked, self.start - 1), 0) if node in self.required else 0
 
+    def slowest_node(self) -> NodeId:
+        """Return the node with the lowest acknowledged slot among this one and the required peers."""
+        acked = {node: self.followers[node].acked for node in sorted(self.required)}
+        acked[self.node] = self.acked
+        return min(acked, key=lambda node: (acked[node], node != self.node))
+
+    # Transitions
+
+    def start_backups(self) -> None:
+        """Let the members receive updates, now that the NewView has been sent."""
+        for backup in self.view.backups:
+            self.followers[backup].state = FollowerState.BACKUP
+
+    def start_join(self, node: NodeId, resend_ms: int) -> None:
+        """Start to stream to a node outside the view, which must then acknowledge the slots assigned so far."""
+        follower = self.followers[node]
+        assert follower.state is FollowerState.OUTSIDE
+        follower.state = FollowerState.STREAMING
+        follower.rewind(follower.acked + 1, resend_ms)
+        follower.join_watermark = self.end
+
+    def require_if_caught_up(self, node: NodeId) -> None:
+        """Make commits wait for a node that is streaming, if it has reached its watermark."""
+        follower = self.followers[node]
+        if follower.state is FollowerState.STREAMING and follower.acked >= follower.join_watermark:
+            follower.state = FollowerState.REQUIRED
+
+    def on_view_requested(self, members: Iterable[NodeId]) -> None:
+        """Record that a view with these members may be decided at any time."""
+        for node in set(members) - set(self.view.members):
+            assert self.followers[node].state in _JOINING_STATES
+            self.followers[node].state = FollowerState.REQUESTED
+
     def cancel_join(self, node: NodeId) -> None:
         """Stop streaming to a node outside the view, unless a view that includes it was already requested.
 
@@ -173,13 +248,5 @@ class PrimaryState:
         could still become a member, take over and lose x.
         """
         follower = self.followers[node]
-        if node not in self.view.members and node not in self.requested:
-            self.joining.discard(node)
-            follower.is_streaming = False
-            follower.join_watermark = NO_SLOT
-
-    def slowest_node(self) -> NodeId:
-        """Return the node with the lowest acknowledged slot among this one and the required peers."""
-        acked = {node: self.followers[node].acked for node in sorted(self.required)}
-        acked[self.node] = self.acked
-        return min(acked, key=lambda node: (acked[node], node != self.node))
+        if follower.state in (FollowerState.STREAMING, FollowerState.REQUIRED):
+            follower.state = FollowerState.OUTSIDE

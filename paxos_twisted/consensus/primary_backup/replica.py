@@ -1,14 +1,29 @@
 """The primary-backup engine, in which a primary replicates its log to the backups of the current view.
 
-A slot is committed when it is durable on all members of the view. A majority of the cluster decides each view with
-Multi-Paxos. [rules 80-83; Lamport, Malkhi, Zhou, Vertical Paxos and Primary-Backup Replication, section 4]
+::
+
+    client ──> primary ── Update ──> each backup ── Ack, once it is durable ──> primary ── Commit ──> each backup
+
+A slot is committed when it is durable on all members of the view, so any member can take over with its own log. A
+majority of the cluster decides each view with Multi-Paxos; see `view_service`. A node moves between these roles::
+
+    joining ── view adds it ──> backup ── primary lost ──> candidate ── its view is decided ──> primary
+       ^                        │  ^                           │                                   │
+       └── view removes it ─────┘  └── another node takes over ┴────────────── step down ──────────┘
+
+The primary also changes the view, to remove a backup that has failed or to add a node that has caught up. `progress`
+shows the steps of a join.
+
+The methods follow the order of the protocol: replication and commit, view changes, and then maintenance. The rules that
+comments cite are in `docs/protocol-rules.md`. [rules 80-83; Lamport, Malkhi, Zhou, Vertical Paxos and Primary-Backup
+Replication, section 4]
 """
 
 from collections import deque
-from collections.abc import Collection, Sequence
-from functools import partial
+from collections.abc import Callable, Collection, Sequence
+from functools import partial, wraps
 from random import Random
-from typing import Any, assert_never
+from typing import Any, Concatenate, assert_never
 
 from paxos_twisted.common.limits import ALPHA_MAX
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Role, Slot
@@ -58,7 +73,7 @@ from paxos_twisted.consensus.primary_backup.messages import (
 from paxos_twisted.consensus.primary_backup.peers import PeerTracker
 from paxos_twisted.consensus.primary_backup.pre_vote import PreVoteTracker, RejoinBackoff
 from paxos_twisted.consensus.primary_backup.primary_tracker import PrimaryTracker
-from paxos_twisted.consensus.primary_backup.progress import FollowerProgress, PrimaryState
+from paxos_twisted.consensus.primary_backup.progress import FollowerProgress, FollowerState, PrimaryState
 from paxos_twisted.consensus.primary_backup.restore import restore
 from paxos_twisted.consensus.primary_backup.settings import Mode, Settings
 from paxos_twisted.consensus.primary_backup.view import (
@@ -80,6 +95,24 @@ NO_VIEW = View(0, ())
 
 JOIN_LAG_SLOTS_MAX = 4096
 """Maximum lag at which the primary streams updates to a node outside the view. Beyond it, the node catches up first."""
+
+
+def _may_decide_views[**Args](
+    method: Callable[Concatenate[PrimaryBackup, Args], None],
+) -> Callable[Concatenate[PrimaryBackup, Args], None]:
+    """Wrap an input of the engine, so that the views that it has decided are adopted before the next input.
+
+    Handlers thus only talk to the view service, and the view never changes under them as a side effect.
+    """
+
+    @wraps(method)
+    def handle(self: PrimaryBackup, /, *args: Args.args, **kwargs: Args.kwargs) -> None:
+        method(self, *args, **kwargs)
+        while self.view_service.has_work and (views := self.view_service.drain()):
+            for view in views:
+                self._on_view(view)
+
+    return handle
 
 
 class PrimaryBackup(LogReplica):
@@ -161,6 +194,7 @@ class PrimaryBackup(LogReplica):
 
     # Input and output
 
+    @_may_decide_views
     def on_message(self, src: NodeId, message: Message) -> None:
         """Dispatch a message from peer `src`. The transport has already verified `message.sender`."""
         match message:
@@ -174,7 +208,6 @@ class PrimaryBackup(LogReplica):
                 self._on_heartbeat(message)
             case ViewLogMessage() | ViewChangeRequest() | ViewSnapshot():
                 self.view_service.on_message(src, message)
-                self._process_new_views()
             case ViewPreVote():
                 self._on_pre_vote(message)
             case ViewPreVoteReply():
@@ -182,7 +215,6 @@ class PrimaryBackup(LogReplica):
             case ViewDecided(view=view):
                 if is_valid_membership(view.members):
                     self._on_view(view)
-                    self._process_new_views()
             case NewView():
                 self._on_new_view(message)
             case Deposed():
@@ -210,14 +242,25 @@ class PrimaryBackup(LogReplica):
         else:
             self.reject_batch(batch)
 
+    @_may_decide_views
     def on_persisted(self, write_no: int) -> None:
         """Mark writes up to `write_no` as durable, in both the command log and the view log."""
         super().on_persisted(write_no)
         self.view_service.on_persisted(write_no)
-        self._process_new_views()
 
+    @_may_decide_views
     def on_tick(self, now_ms: int) -> None:
         """Advance the clock and run the heartbeat, view change and catch-up timers."""
+        self._tick_current_view(now_ms)
+        self._poll_view_change()
+        if self.primary is None:  # The primary already has every committed slot.
+            self.catch_up_if_behind()
+        self._check_readiness()
+        self.persist_adu_if_idle()
+
+    @_may_decide_views
+    def _tick_current_view(self, now_ms: int) -> None:
+        """Run the timers of the view service, the heartbeat and this node's role."""
         self.view_service.on_tick(now_ms, self.now_ms)
         self.voters.successors = self.view.members  # No other node is sure to have all committed slots.
         self.advance_time(now_ms)
@@ -228,13 +271,6 @@ class PrimaryBackup(LogReplica):
             self._tick_primary(self.primary)
         elif self._has_primary_failed():
             self._clear_primary(LeaderChangeCause.SUSPECT)
-        self._process_new_views()
-        self._poll_view_change()
-        if self.primary is None:  # The primary already has every committed slot.
-            self.catch_up_if_behind()
-        self._check_readiness()
-        self.persist_adu_if_idle()
-        self._process_new_views()
 
     # Replication: the primary sends updates
 
@@ -338,9 +374,8 @@ class PrimaryBackup(LogReplica):
             return
         self._advance_commit(primary)
         self._stream(primary, ack.sender, follower)
-        if ack.sender in primary.joining and ack.sender not in primary.requested:
+        if follower.state is FollowerState.REQUIRED:
             self._reconcile_members(primary)
-            self._process_new_views()
 
     def _on_durable(self, position: tuple[ViewNumber, Slot]) -> None:
         """Count a durable local write as the primary's own acknowledgment."""
@@ -516,7 +551,6 @@ class PrimaryBackup(LogReplica):
         """Count a pre-vote reply and request the view change on a majority."""
         if self.pre_vote_tracker.record_vote(reply):
             self._on_pre_vote_won()
-            self._process_new_views()
 
     def _on_pre_vote_won(self) -> None:
         """Request the view change if it is still needed."""
@@ -524,8 +558,7 @@ class PrimaryBackup(LogReplica):
         if primary is not None:
             members = self.desired_members(primary)
             if not self._matches_current_view(primary, members):
-                primary.requested |= set(members) - set(primary.view.members)
-                assert primary.requested <= primary.joining
+                primary.on_view_requested(members)
                 self._request_view(members)
         elif self.leader == NO_NODE and self.is_eligible and self.node in self.view.members:
             # Only a member of the view may take over. The primary commits without the other nodes, so one of them could
@@ -566,12 +599,6 @@ class PrimaryBackup(LogReplica):
         self.view_service.cancel_request()
 
     # Changing the view: starting it
-
-    def _process_new_views(self) -> None:
-        """Handle newly decided views until the view service has no more."""
-        while views := self.view_service.drain():
-            for view in views:
-                self._on_view(view)
 
     def _on_view(self, view: View) -> None:
         """Adopt `view` if it is newer, and start or stop serving as the primary accordingly."""
@@ -660,8 +687,8 @@ class PrimaryBackup(LogReplica):
         """Start sending updates to the backups, which would have ignored any that overtook the NewView."""
         primary.is_view_durable = True
         if self.primary is primary:
+            primary.start_backups()
             for backup in primary.view.backups:
-                primary.followers[backup].is_streaming = True
                 self._stream(primary, backup, primary.followers[backup])
 
     def _make_new_view(self, primary: PrimaryState) -> NewView:
@@ -704,11 +731,11 @@ class PrimaryBackup(LogReplica):
         self._follow(new_view.sender, view.number)
         self._acknowledge(new_view.sender)
 
+    @_may_decide_views
     def set_initial_leader(self, leader: NodeId) -> None:
         """Designate the primary of a new log's first view."""
         if self.view_service.on_designated(leader):
             self._start_first_view(leader)
-        self._process_new_views()
 
     def _start_first_view(self, leader: NodeId) -> None:
         """Let the designated `leader` serve in the first view, or request a new one if a backup is unavailable.
@@ -728,28 +755,25 @@ class PrimaryBackup(LogReplica):
 
     def _advance_joins(self, primary: PrimaryState) -> None:
         """Move each node outside the view through the next step of the join protocol."""
-        log = self.log
         for node, follower in primary.followers.items():
-            if node in primary.view.members:
+            if follower.is_member:
                 continue
             if not follower.has_entered or not self.peer_tracker.is_keeping_up(primary, node):
                 if follower.is_streaming:
                     primary.cancel_join(node)
                     self._advance_commit(primary)
-            elif not follower.is_streaming:
-                next_slot = follower.acked + 1
-                is_nearly_caught_up = next_slot >= log.first and log.adu - next_slot <= JOIN_LAG_SLOTS_MAX
-                if is_nearly_caught_up and (
-                    self.rejoin_backoff.may_rejoin(node, self.now_ms) or self._lacks_backups(primary)
-                ):
-                    follower.is_streaming = True
-                    follower.rewind(next_slot, self.settings.phase2_ms)
-                    follower.join_watermark = primary.end
-                    self._stream(primary, node, follower)
-                    if follower.acked >= follower.join_watermark:
-                        primary.joining.add(node)
-            elif follower.acked >= follower.join_watermark:
-                primary.joining.add(node)
+                continue
+            if follower.state is FollowerState.OUTSIDE and self._may_start_join(primary, node):
+                primary.start_join(node, self.settings.phase2_ms)
+                self._stream(primary, node, follower)
+            primary.require_if_caught_up(node)
+
+    def _may_start_join(self, primary: PrimaryState, node: NodeId) -> bool:
+        """Return whether a node has nearly caught up by itself, and is either welcome again or needed."""
+        next_slot = primary.followers[node].acked + 1
+        if next_slot < self.log.first or self.log.adu - next_slot > JOIN_LAG_SLOTS_MAX:
+            return False
+        return self.rejoin_backoff.may_rejoin(node, self.now_ms) or self._lacks_backups(primary)
 
     def _reconcile_members(self, primary: PrimaryState) -> None:
         """Start a view change if a backup has failed or a joining node has caught up."""
@@ -815,6 +839,7 @@ class PrimaryBackup(LogReplica):
             return problem
         return "" if node in self.view.members else f"node {node} is not a backup in the current view"
 
+    @_may_decide_views
     def resign(self, cause: StepDownCause, successor: NodeId = NO_NODE) -> None:
         """Step down in favor of `successor` or the first backup, and hold back for longer than the backups do."""
         cause = StepDownCause(cause)
@@ -823,7 +848,6 @@ class PrimaryBackup(LogReplica):
             self.is_leaving = True
             self.view_service.on_stopping()
         self._step_down(cause, successor)
-        self._process_new_views()
 
     def _on_resign(self, resign: Resign) -> None:
         """Record a primary's resignation, and take over if this node is next."""
@@ -838,7 +862,6 @@ class PrimaryBackup(LogReplica):
             elif resign.successor in self.peers:
                 self._takeover_hold.restart(self.now_ms, self.compute_wait(failovers=1, successor=resign.successor))
         self._poll_view_change()
-        self._process_new_views()
 
     # Catch-up
 
@@ -932,7 +955,6 @@ class PrimaryBackup(LogReplica):
             is_ack_missing = not follower.has_entered or follower.acked < heartbeat.adu
             if heartbeat.entered_view_number < primary.view.number or is_ack_missing:
                 self._resend_new_view(primary, (sender,))
-        self._process_new_views()
 
     def on_received(self, node: NodeId, total_bytes: int) -> None:
         """Record the traffic from a peer, in both this engine and the view service."""
@@ -944,6 +966,7 @@ class PrimaryBackup(LogReplica):
         super().on_peer_streaming(node)
         self.primary_tracker.record_contact(node, self.now_ms)
 
+    @_may_decide_views
     def on_link(self, node: NodeId, state: LinkState) -> None:
         """Handle a change in the connection to `node`."""
         self.view_service.on_link(node, state)
@@ -957,7 +980,6 @@ class PrimaryBackup(LogReplica):
             if node == self.leader:
                 self._clear_primary(LeaderChangeCause.SUSPECT)
             self._poll_view_change()
-        self._process_new_views()
 
     def _follow(self, leader: NodeId, view_number: ViewNumber) -> None:
         """Record that `leader` is the active primary of `view_number`.
@@ -987,6 +1009,7 @@ class PrimaryBackup(LogReplica):
 
     # Disks and snapshots
 
+    @_may_decide_views
     def on_disk(self, state: DiskState) -> None:
         """Update the disk state.
 
@@ -999,7 +1022,6 @@ class PrimaryBackup(LogReplica):
         self.view_service.on_disk(state)
         if state is DiskState.FULL:
             self.schedule_heartbeat()
-        self._process_new_views()
 
     def on_disk_latency(self, lag_ms: int, write_ms: int) -> None:
         """Record how long the disk takes, in both this engine and the view service."""
@@ -1011,11 +1033,12 @@ class PrimaryBackup(LogReplica):
         """Whether this node can be in a view: it is not stopping, out of disk space or diverged."""
         return super().is_eligible and not (self.is_leaving or self.is_diverged)
 
+    @_may_decide_views
     def on_snapshot(self, slot: Slot) -> None:
         """Compact the entries that the durable snapshot at `slot` covers, except for a short tail."""
         self._truncate(self.first_retained_slot(slot))
-        self._process_new_views()
 
+    @_may_decide_views
     def on_installed(self, slot: Slot) -> None:
         """Resume from a peer's durable snapshot at `slot`."""
         if slot > self.log.adu:
@@ -1024,7 +1047,6 @@ class PrimaryBackup(LogReplica):
             self.log.skip_to(slot)
         self._truncate(slot + 1)
         self._on_log_extended()
-        self._process_new_views()
 
     def _truncate(self, first: Slot) -> None:
         """Compact the entries and records below `first`, preserving the view state."""
@@ -1175,5 +1197,5 @@ class PrimaryBackup(LogReplica):
         assert primary.view.primary == self.node == self.leader
         assert primary.view.nonce == self.nonce or primary.view.number == FIRST_VIEW_NUMBER
         assert self.log.last_matching_slot(primary.view.number) == primary.end
-        assert primary.requested <= primary.joining
+        assert {node for node, follower in primary.followers.items() if follower.is_member} == {*primary.view.backups}
         assert all(follower.acked <= primary.end for follower in primary.followers.values())

@@ -113,6 +113,11 @@ class ViewService(ABC):
         """The value of `Heartbeat.proposal`."""
         return None
 
+    @property
+    def has_work(self) -> bool:
+        """Whether `drain` may have anything to do."""
+        return self.pending_change is not None
+
     @abstractmethod
     def drain(self) -> list[View]:
         """Return the views decided since the last call, and move pending messages and records to the outbox."""
@@ -243,6 +248,10 @@ class PaxosViewService(ViewService):
         self._request_target = NO_NODE
         self._relay_from_ms = self._now_ms + self._request_timeout_ms
         return ()
+
+    @property
+    def has_work(self) -> bool:
+        return super().has_work or self.paxos.has_output or bool(self._installed_views)
 
     def drain(self) -> list[View]:
         """Move the embedded engine's output to the outbox and return the new views."""

@@ -13,7 +13,7 @@ from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.primary_backup.log import LogEntry, ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import Message
 from paxos_twisted.consensus.primary_backup.pre_vote import REJOIN_BACKOFF_MS_MAX, RejoinBackoff
-from paxos_twisted.consensus.primary_backup.progress import PrimaryState
+from paxos_twisted.consensus.primary_backup.progress import FollowerState, PrimaryState
 from paxos_twisted.consensus.primary_backup.restore import restore
 from paxos_twisted.consensus.primary_backup.view import View, ViewChange, ViewRegister, encode_change, first_view
 from paxos_twisted.consensus.records import (
@@ -120,14 +120,14 @@ def test_commit_waits_for_joining_node() -> None:
     primary.followers[NODE_2].on_ack(14, 0, 100)
     primary.followers[NODE_3].on_ack(11, 0, 100)
     assert primary.commit_point() == 14
-    primary.joining.add(NODE_3)
+    primary.followers[NODE_3].state = FollowerState.REQUIRED
     assert primary.commit_point() == 11
 
 
 def test_requested_join_cannot_be_canceled() -> None:
     primary = make_primary(NODE_2)
-    primary.joining = {NODE_3, NODE_4}
-    primary.requested = {NODE_3}
+    primary.followers[NODE_3].state = primary.followers[NODE_4].state = FollowerState.REQUIRED
+    primary.on_view_requested((NODE_1, NODE_2, NODE_3))
     primary.cancel_join(NODE_3)
     primary.cancel_join(NODE_4)
     assert primary.joining == {NODE_3}

@@ -26,6 +26,7 @@ from paxos_twisted.consensus.primary_backup.messages import (
     ViewSnapshot,
 )
 from paxos_twisted.consensus.primary_backup.primary_tracker import PrimaryTracker
+from paxos_twisted.consensus.primary_backup.progress import FollowerState
 from paxos_twisted.consensus.primary_backup.replica import JOIN_LAG_SLOTS_MAX
 from paxos_twisted.consensus.primary_backup.view import View, ViewChange, encode_change
 from paxos_twisted.consensus.records import ViewSnapshotRecord
@@ -599,11 +600,11 @@ def test_joining_node_needs_inherited_slots() -> None:
     cluster.run_until(lambda: cluster[2].accepts_proposals)
     primary = cluster[2].primary
     assert primary is not None
-    primary.joining.add(NodeId(4))
+    primary.followers[NodeId(4)].state = FollowerState.REQUIRED
     primary.followers[NodeId(4)].acked = cluster[2].adu
     if cluster[2].adu < 1:
         assert 4 not in cluster[2].desired_members(primary)
-    primary.joining.clear()
+    primary.cancel_join(NodeId(4))
     primary.followers[NodeId(4)].acked = -1
     cluster.heal()
     cluster.restart(NodeId(1))

@@ -96,7 +96,7 @@ TABLES: dict[str, dict[str, Damage]] = {
         "self.leader": assign({"primary_tracker.leader": -1}),
         "self.nonce": assign({"nonce": -1}),
         "last_matching_slot": assign({"primary.end": FUTURE_SLOT}),
-        "primary.requested": assign({"primary.requested": {2}}),
+        "follower.is_member": lambda engine: engine.primary.followers.clear(),
         "follower.acked": lambda engine: engine.primary.followers[engine.peers[0]].on_ack(FUTURE_SLOT, 0, 1),
     },
 }

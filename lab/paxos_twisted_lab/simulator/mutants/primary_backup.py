@@ -10,7 +10,7 @@ from paxos_twisted.consensus.base.catch_up import CatchUpReply
 from paxos_twisted.consensus.primary_backup import replica
 from paxos_twisted.consensus.primary_backup.log import LogEntry, ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import IMMEDIATE_TYPES, Ack, Heartbeat, NewView, Update
-from paxos_twisted.consensus.primary_backup.progress import FollowerProgress, PrimaryState
+from paxos_twisted.consensus.primary_backup.progress import FollowerProgress, FollowerState, PrimaryState
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 from paxos_twisted.consensus.primary_backup.restore import restore
 from paxos_twisted.consensus.primary_backup.view import View, ViewChange
@@ -85,7 +85,8 @@ def _one_backup_enough(patch: Any) -> None:
 def _joins_too_early(patch: Any) -> None:
     def mutated(self: PrimaryBackup, primary: PrimaryState) -> tuple[NodeId, ...]:
         available = [node for node in self.peers if self.voters.can_vote(node)]
-        primary.joining |= set(available) - set(primary.view.members)
+        for node in set(available) - primary.required:
+            primary.followers[node].state = FollowerState.REQUIRED
         return (self.node, *available)
 
     patch(PrimaryBackup, "desired_members", mutated)
