@@ -4,7 +4,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Annotated, Any, Final, cast
+from typing import Annotated, Any, Final
 from weakref import WeakSet
 from zlib import crc32
 
@@ -98,6 +98,9 @@ class SnapshotAbandonedError(Exception):
 class UnsupportedCommandError(Exception):
     """A log contains a command that this version of the application cannot decode."""
 
+
+Executor = Callable[[Any, int], Any]
+"""A function that runs an operation for a client ID."""
 
 RECENT_READS_MAX: Final = 4096
 """Number of logged reads that a replica remembers in order to recognize their retries."""
@@ -393,59 +396,83 @@ class ReplicatedState:
                     outcomes.setdefault(index, None)
         return outcomes
 
-    def _apply_command(self, position: Slot, command: Command[Any], execute: Callable[[Any, int], Any]) -> Any:
-        """Apply a client's command at a slot or generation, unless it is a duplicate or a read that nobody awaits."""
-        op = command.op
-        undo_log = self._undo_log
-        is_write = type(op) not in self.application.read_types
-        is_keyed = isinstance(command, KeyedCommand)
+    def _apply_command(self, position: Slot, command: Command[Any], execute: Executor) -> Any:
+        """Apply a client's command at a slot or generation, and return its result or a `Rejection`."""
+        if type(command.op) in self.application.read_types:
+            return self._apply_logged_read(command, execute)
+        return self._apply_write(position, command, execute)
+
+    def _apply_write(self, position: Slot, command: Command[Any], execute: Executor) -> Any:
+        """Execute a write unless it is a duplicate, and cache its outcome for the client's retries."""
         # `claim` recognizes a new command and reserves the place for its result in one step, at half the cost of `find`
         # and `store`. It does not count results, which an unordered engine needs to schedule barriers.
-        claimed = self.sessions.claim(position, command) if is_write and self.is_ordered and not is_keyed else None
+        may_claim = self.is_ordered and not isinstance(command, KeyedCommand)
+        claimed = self.sessions.claim(position, command) if may_claim else None
         if claimed is not None:
-            op_checksum = crc32(_encode(op))
-        elif (result := self.sessions.find(command)) is not None:
-            self.duplicates += 1
-            return self._permissions.annotate_rejection(command, result)
+            op_checksum = crc32(_encode(command.op))
+        elif (earlier := self._find_earlier_outcome(command)) is not None:
+            return earlier
+
         self.commands_applied += 1
-        if not is_write:
-            self._recent_reads[_encode((command.client, command.seq))] = None
-            if len(self._recent_reads) > RECENT_READS_MAX:
-                self._recent_reads.popitem(last=False)
-            if not self.is_awaited(command.client):
-                return None
+        try:
+            result = self._execute(command, execute)
+            cached = result if self._retain_result is None else self._retain_result(result)
+        except Exception as error:
+            result, cached = self._reject_write(command, error)
+
+        self.checksum += checksum_effects(command.client + command.seq, cached, self._undo_log)
+        self._undo_log.clear()
+        if claimed is None:
+            self.sessions.store(position, command, cached)
+        else:
+            claimed[command.seq] = op_checksum, cached
+        return result
+
+    def _apply_logged_read(self, command: Command[Any], execute: Executor) -> Any:
+        """Execute a read if its client waits at this node. Other replicas skip it, so it must leave no trace."""
+        if (earlier := self._find_earlier_outcome(command)) is not None:
+            return earlier
+        self.commands_applied += 1
+        key = _encode((command.client, command.seq))
+        self._recent_reads[key] = None
+        if len(self._recent_reads) > RECENT_READS_MAX:
+            self._recent_reads.popitem(last=False)
+        if not self.is_awaited(command.client):
+            return None
+
+        try:
+            result = self._execute(command, execute)
+            assert not self._undo_log, "a read-only operation modified the state"
+        except Exception as error:
+            self._recent_reads.pop(key, None)  # Its retry must run again, instead of counting as applied.
+            if (code := _REFUSALS.get(type(error))) is not None:
+                result = self._permissions.annotate_rejection(command, CACHED_REJECTIONS[code.value])
+            else:
+                result = self._handle_failed_read(command.op, error)
+        self._undo_log.clear()
+        return result
+
+    def _find_earlier_outcome(self, command: Command[Any]) -> Any:
+        """Return the cached outcome of a duplicate, the reason that its session refuses it, or None if it is new."""
+        if (outcome := self.sessions.find(command)) is None:
+            return None
+        self.duplicates += 1
+        return self._permissions.annotate_rejection(command, outcome)
+
+    def _execute(self, command: Command[Any], execute: Executor) -> Any:
+        """Run a command's operation at its time, and at most once per idempotency key."""
         if self._timestamped is not None:
             self._timestamped.time_ms = getattr(command, "time_ms", 0)
-        try:
-            if is_keyed and not self.application.is_read(op):
-                result = self._execute_once(cast("KeyedCommand[Any]", command))
-            else:
-                result = execute(op, command.client)
-            # Other replicas skip this read, so its writes must be rolled back.
-            assert is_write or not undo_log, "a read-only operation modified the state"
-            cached = result if self._retain_result is None or not is_write else self._retain_result(result)
-        except Exception as error:
-            # The retry of a read that has failed must run again, instead of counting as applied.
-            self._recent_reads.pop(_encode((command.client, command.seq)), None)
-            code = _REFUSALS.get(type(error), RejectionCode.FAILED)
-            cached = code.value
-            if code != RejectionCode.FAILED:
-                result = self._permissions.annotate_rejection(command, CACHED_REJECTIONS[cached])
-            elif is_write:
-                result = self._handle_failed_command(command, error)
-                if result.reason == UNCERTAIN:
-                    cached = RejectionCode.UNCERTAIN.value
-            else:
-                result = self._handle_failed_read(op, error)
-        if is_write:
-            self.checksum += checksum_effects(command.client + command.seq, cached, undo_log)
-            if claimed is None:
-                self.sessions.store(position, command, cached)
-            else:
-                claimed[command.seq] = op_checksum, cached
-        if undo_log:
-            undo_log.clear()
-        return result
+        if isinstance(command, KeyedCommand) and not self.application.is_read(command.op):
+            return self._execute_once(command)
+        return execute(command.op, command.client)
+
+    def _reject_write(self, command: Command[Any], error: Exception) -> tuple[Rejection, int]:
+        """Return the reply to a write that was refused or has raised, and the code that its session caches."""
+        if (code := _REFUSALS.get(type(error))) is not None:
+            return self._permissions.annotate_rejection(command, CACHED_REJECTIONS[code.value]), code.value
+        rejection = self._handle_failed_command(command, error)
+        return rejection, (RejectionCode.UNCERTAIN if rejection.reason == UNCERTAIN else RejectionCode.FAILED).value
 
     def _apply_internal(self, slot: Slot, command: InternalCommand) -> None:
         match command:
@@ -485,14 +512,14 @@ class ReplicatedState:
         self.quotas.set_default_quota(self._quota_bytes // 2)
         self.sessions.set_ttl(self.settings.session_ttl_slots)
 
-    def _select_executor(self) -> Callable[[Any, int], Any]:
+    def _select_executor(self) -> Executor:
         """Return the function that executes operations. It is valid until the quota status or the users change."""
         if self.is_full or self.users.has_users or self._has_exact_quota:
             return self._execute_if_allowed
         return self._apply_op
 
     @property
-    def _apply_op(self) -> Callable[[Any, int], Any]:
+    def _apply_op(self) -> Executor:
         return self._apply_with_budget if self._needs_budget else self.application.apply
 
     def _apply_with_budget(self, op: Any, client: int) -> Any:
