@@ -20,10 +20,11 @@ from paxos_twisted_client.bank import BankClient
 from paxos_twisted_client.chat import ChatClient
 from paxos_twisted_client.client import BaseClient, Client, check_timeout
 from paxos_twisted_client.cluster_file import ClusterTarget, read_cluster_file
+from paxos_twisted_client.core.cluster_view import ClusterView
 from paxos_twisted_client.core.codec import Codec
 from paxos_twisted_client.core.forwarding import ForwardingState
 from paxos_twisted_client.core.interfaces import PoolIO
-from paxos_twisted_client.core.pool import ClusterView, Pool
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.etcd import EtcdClient
 from paxos_twisted_client.exceptions import ConfigurationError

@@ -11,7 +11,7 @@ import msgspec
 from paxos_twisted.apps.cli import AppCli
 from paxos_twisted.common.history_marks import mark_first, mark_last
 from paxos_twisted.common.sanitize import escape_json
-from paxos_twisted_client.core.pool import DiscoveryStep
+from paxos_twisted_client.core.discovery_log import DiscoveryStep
 from paxos_twisted_client.core.session import FAILED, OK, Request
 from paxos_twisted_client.limits import HISTORY_BUFFER_BYTES
 

@@ -288,7 +288,7 @@ class Load:
 
     def reconnects(self) -> dict[str, int]:
         """Return the number of reconnections by cause."""
-        totals = {cause: sum(client.pool.reconnects[cause] for client in self.clients) for cause in ReconnectCause}
+        totals = {cause: sum(client.pool.log.reconnects[cause] for client in self.clients) for cause in ReconnectCause}
         return {cause: count for cause, count in totals.items() if count}
 
     async def close(self) -> None:
@@ -421,7 +421,7 @@ class _Client:
         key = (request.client, request.seq)
         now_ns = request.finished_ns
         is_ok = request.outcome == OK
-        steps = self.pool.steps_since(request.started_ns)
+        steps = self.pool.log.steps_since(request.started_ns)
         waited_ns = self.timeline.on_complete(key, now_ns, is_ok=is_ok, sent_ns=request.sent_ns, steps=steps)
         if is_ok:
             self.rtts_ns.append(now_ns - request.started_ns)

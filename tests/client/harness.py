@@ -29,8 +29,9 @@ from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome
 from paxos_twisted_client.adapters.twisted import close_pool, make_reactor_io
+from paxos_twisted_client.core.cluster_view import ClusterView
 from paxos_twisted_client.core.forwarding import ForwardingState
-from paxos_twisted_client.core.pool import ClusterView, Pool
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import Request
 from paxos_twisted_client.core.timeouts import Timeouts
 
@@ -296,7 +297,7 @@ class RefusingEndpoint:
 
 def count_reconnects(harness: ClientHarness) -> dict[str, int]:
     """Return the pool's nonzero reconnect counts by cause."""
-    return {cause: count for cause, count in harness.pool.reconnects.items() if count}
+    return {cause: count for cause, count in harness.pool.log.reconnects.items() if count}
 
 
 def refuse_dials(harness: ClientHarness) -> None:

@@ -10,7 +10,7 @@ import pytest
 from paxos_twisted.apps.bank.cli import BANK_CLI
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, TRANSFER, BankOp, BankResult
 from paxos_twisted.common.types import ClientId
-from paxos_twisted_client.core.pool import DiscoveryStep
+from paxos_twisted_client.core.discovery_log import DiscoveryStep
 from paxos_twisted_client.core.session import Outcome, Request
 from paxos_twisted_client.history import HistoryWriter
 from paxos_twisted_client.limits import HISTORY_BUFFER_BYTES

@@ -14,6 +14,7 @@ from paxos_twisted.protocol.client import LEADER_ONLY, MembershipUpdate, NoLeade
 from paxos_twisted.security.ca import issue_certificates
 from paxos_twisted.security.identity import Identity
 from paxos_twisted_client.adapters.twisted import connect_pool, make_reactor_io
+from paxos_twisted_client.core.pool import PoolState
 from paxos_twisted_client.core.session import Session
 from paxos_twisted_client.limits import HOPS_MAX, STANDBY_DIAL_DELAY_S
 from tests.client.harness import (
@@ -33,11 +34,11 @@ def test_redirect_loop_backs_off(harness: ClientHarness) -> None:
     rounds: list[float] = []
     max_per_round = 0
     while harness.clock.seconds() < 3:
-        before = sum(harness.pool.reconnects.values())
+        before = sum(harness.pool.log.reconnects.values())
         redirect_in_cycle(harness)
         redirect_in_cycle(harness)
         redirect_in_cycle(harness)
-        after = sum(harness.pool.reconnects.values())
+        after = sum(harness.pool.log.reconnects.values())
         if after > before:
             rounds.append(harness.clock.seconds())
             max_per_round = max(max_per_round, after - before)
@@ -103,7 +104,7 @@ def test_redirect_to_invalid_address_tries_next_node(harness: ClientHarness) -> 
         )
     )
     assert harness.dialed_nodes == [harness.nodes[1]]
-    assert "nowhere" in harness.pool.reconnect_events[-1].text
+    assert "nowhere" in harness.pool.log.reconnect_events[-1].text
 
 
 def test_self_redirect_from_leader_is_retried_in_place(harness: ClientHarness) -> None:
@@ -161,11 +162,11 @@ def test_new_leader_is_found_promptly_after_crash(harness: ClientHarness) -> Non
     assert harness.clock.seconds() < 0.100
     assert early_attempts < 20
     assert second.dial_count == third.dial_count == 1
-    steps = harness.pool.steps_since(request.started_ns)
+    steps = harness.pool.log.steps_since(request.started_ns)
     assert [step.action for step in steps[:5]] == ["dial", "welcome", "left", "dial", "welcome"]
     assert {step.action for step in steps} == {"left", "dial", "welcome", "use", "pause", "resume"}
     assert steps[-1].time_ns <= request.sent_ns, "the last step reached the leader"
-    assert harness.pool.steps_since(request.finished_ns + 1) == ()
+    assert harness.pool.log.steps_since(request.finished_ns + 1) == ()
 
 
 def test_redirect_to_suspected_node_is_ignored_temporarily(harness: ClientHarness) -> None:
@@ -286,7 +287,7 @@ def make_tls_harness(cert_dir: Path) -> tuple[ClientHarness, Session]:
     """Create a client that uses node 1 and has standby connections to the others, all authenticated."""
     issue_certificates(cert_dir, "demo", {})
     harness = ClientHarness(is_encrypted=True)
-    harness.pool._identity = Identity(cert_dir / "ca.crt")
+    harness.pool._identity = harness.pool._trust._identity = Identity(cert_dir / "ca.crt")
     session = harness.establish_session(harness.nodes[0])
     harness.advance(STANDBY_DIAL_DELAY_S)
     for node in harness.nodes[1:]:
@@ -499,7 +500,7 @@ def test_announcement_ends_the_wait_for_a_dial(harness: ClientHarness, has_conne
         first.accept()
     second.send(second.make_redirect(third))
     third.send_result(*third.read_commands())
-    assert harness.pool.is_confirmed
+    assert harness.pool.state is PoolState.SERVING
     assert ReconnectCause.TIMEOUT_DIAL not in count_reconnects(harness)
     harness.end()
 

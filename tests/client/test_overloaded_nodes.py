@@ -68,7 +68,7 @@ def test_delays_are_jittered_and_bounded() -> None:
     harness = ClientHarness(1, request_s=100)
     harness.submit(harness.pool.open_session(), OP)
     run(harness, 90, close)
-    delays_s = [(later.time_ns - event.time_ns) / 1e9 for event, later in pairwise(harness.pool.reconnect_events)]
+    delays_s = [(later.time_ns - event.time_ns) / 1e9 for event, later in pairwise(harness.pool.log.reconnect_events)]
     assert all(2.5 <= delay_s <= 5.1 for delay_s in delays_s[-5:])
     assert len({round(delay_s, 1) for delay_s in delays_s[-5:]}) > 2
 

@@ -12,7 +12,7 @@ from tests.client.test_client import capture_outcome, make_bank
 
 
 def get_waits(harness: ClientHarness) -> list[float]:
-    return [round(event.waited_s, 1) for event in harness.pool.reconnect_events]
+    return [round(event.waited_s, 1) for event in harness.pool.log.reconnect_events]
 
 
 def test_one_dead_node_behind_a_load_balancer_does_not_raise_the_dial_timeout() -> None:

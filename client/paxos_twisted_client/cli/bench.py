@@ -13,7 +13,8 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from paxos_twisted.apps.cli import AppCli
 from paxos_twisted_client.cli.statistics import GapMeter
 from paxos_twisted_client.core.connection import NS_PER_S
-from paxos_twisted_client.core.pool import DiscoveryStep, Pool
+from paxos_twisted_client.core.discovery_log import DiscoveryStep
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import FAILED, OK, Request, WindowFullError
 from paxos_twisted_client.history import HistoryWriter
 
@@ -89,7 +90,7 @@ class BenchClient:
 
     def steps_since(self, time_ns: int) -> Sequence[DiscoveryStep]:
         """Return the leader discovery steps of all this client's pools since `time_ns`."""
-        return [step for pool in self.pools for step in pool.steps_since(time_ns)]
+        return [step for pool in self.pools for step in pool.log.steps_since(time_ns)]
 
     def start_request(self, started_ns: int) -> bool:
         """Start an additional request, or return False if the session's window is full."""

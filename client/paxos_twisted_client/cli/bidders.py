@@ -101,7 +101,7 @@ def build_report(final: AuctionStatus, bidders: Iterable[Bidder]) -> dict[str, A
         "bids": len(attempts),
         **{outcome: sum(bid.outcome == outcome for bid in attempts) for outcome in ("success", "fail", "exception")},
         "unknown": sum(bid.outcome in {"unknown", "failed"} for bid in attempts),
-        "reconnects": sum(sum(bidder.pool.reconnects.values()) for bidder in all_bidders),
+        "reconnects": sum(sum(bidder.pool.log.reconnects.values()) for bidder in all_bidders),
         "findings": findings,
         "acknowledged": [[bid.amount, bid.bidder] for bid in successful],
     }

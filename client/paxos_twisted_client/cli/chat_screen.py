@@ -165,7 +165,7 @@ class ChatScreen:
             await self._show_history(argument)
         elif name == "/status":
             self._show_notice(
-                f"{self._pool.leader or 'not connected'}; {sum(self._pool.reconnects.values())} reconnects"
+                f"{self._pool.leader or 'not connected'}; {sum(self._pool.log.reconnects.values())} reconnects"
             )
         elif name == "/help":
             for command, help_text in SLASH_COMMANDS.items():

@@ -5,7 +5,8 @@ from typing import Final
 
 from paxos_twisted.common.types import ReconnectCause
 from paxos_twisted_client.core.connection import NS_PER_S
-from paxos_twisted_client.core.pool import Pool, ReconnectEvent
+from paxos_twisted_client.core.discovery_log import ReconnectEvent
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.limits import RECONNECT_EVENTS_MAX
 
 STARTUP_GRACE_NS: Final = NS_PER_S

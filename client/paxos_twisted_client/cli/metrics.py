@@ -110,7 +110,7 @@ class BenchMetrics(MetricGroup):
         else:
             self.requests["rejected" if self._is_rejected(request.op, request.result) else "ok"] += 1
             self.request_duration.observe((request.finished_ns - request.started_ns) / NS_PER_S)
-            steps = [step for pool in client.pools for step in pool.steps_since(request.finished_ns - gap_ns)]
+            steps = [step for pool in client.pools for step in pool.log.steps_since(request.finished_ns - gap_ns)]
             if steps:
                 self._record_phases(
                     model.ClientOutage(
@@ -149,7 +149,7 @@ class BenchMetrics(MetricGroup):
         self.clients = len(clients)
         self.in_flight = sum(client.in_flight for client in clients)
         for cause in ReconnectCause:
-            self.reconnects[cause] = sum(pool.reconnects[cause] for pool in pools)
+            self.reconnects[cause] = sum(pool.log.reconnects[cause] for pool in pools)
         self.waiting = (
             max((client.gap.waiting_ns(client.pools[0].now_ns()) for client in clients), default=0) / NS_PER_S
         )

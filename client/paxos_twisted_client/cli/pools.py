@@ -9,9 +9,10 @@ from paxos_twisted.common.address import Address
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted_client.cli.cli_options import ClientSettings
 from paxos_twisted_client.cli.connection_notices import ConnectionNotices
+from paxos_twisted_client.core.cluster_view import ClusterView
 from paxos_twisted_client.core.forwarding import ForwardingState
 from paxos_twisted_client.core.interfaces import PoolIO
-from paxos_twisted_client.core.pool import ClusterView, Pool
+from paxos_twisted_client.core.pool import Pool
 
 
 def make_pool_factory(app_cli: AppCli, settings: ClientSettings, *, report_outages: bool = True) -> Callable[..., Pool]:

@@ -163,7 +163,7 @@ class Repl:
     def _print_status(self) -> None:
         pool = self._pool
         print_line(self._out, Text(f"  {pool.leader or 'not connected'}"))
-        reconnects_by_cause = {cause.replace("_", " "): count for cause, count in pool.reconnects.items() if count}
+        reconnects_by_cause = {cause.replace("_", " "): count for cause, count in pool.log.reconnects.items() if count}
         reconnects = ", ".join(f"{cause} {count}" for cause, count in reconnects_by_cause.items()) or "none"
         print_line(self._out, Text(f"  reconnects: {reconnects}"))
         if self._rtts_ns:

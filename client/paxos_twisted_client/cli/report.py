@@ -79,7 +79,7 @@ def build_json_report(bench: Bench) -> dict[str, Any]:
                 "waited_s": round(event.waited_s, 6),
             }
             for pool in bench.pools
-            for event in pool.reconnect_events
+            for event in pool.log.reconnect_events
         ],
         "triggers": [
             {
@@ -238,7 +238,7 @@ def _summarize_longest_gap(bench: Bench) -> dict[str, Any]:
     waits = [
         (event.time_ns - int(event.waited_s * NS_PER_S), event.time_ns)
         for pool in client.pools
-        for event in pool.reconnect_events
+        for event in pool.log.reconnect_events
         if event.cause in TIMEOUT_CAUSES
     ]
     waited_ns = overlap_ns(end_ns - length_ns, end_ns, waits)
@@ -254,4 +254,4 @@ def _summarize_longest_gap(bench: Bench) -> dict[str, Any]:
 
 
 def _count_reconnects(pools: Sequence[Pool]) -> dict[str, int]:
-    return {cause: sum(pool.reconnects[cause] for pool in pools) for cause in ReconnectCause}
+    return {cause: sum(pool.log.reconnects[cause] for pool in pools) for cause in ReconnectCause}

@@ -18,7 +18,7 @@ from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatRequest
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.observability.recording.page import RecordedMessage, Recording
 from paxos_twisted.protocol.command import Command
-from paxos_twisted_client.core.pool import ReconnectEvent
+from paxos_twisted_client.core.discovery_log import ReconnectEvent
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosAdapter, MultiPaxosInvariants
 from paxos_twisted_lab.simulator.checks.invariants import InvariantError

@@ -325,7 +325,7 @@ def test_write_timeout_triggers_failover(server: ServerProcess) -> None:
     reactor.run(installSignalHandlers=False)
     assert watchdog.active(), "the benchmark timed out"
     assert bench.answered == bench.total
-    assert {cause: count for cause, count in pool.reconnects.items() if count} == {"timeout_write": 1}
+    assert {cause: count for cause, count in pool.log.reconnects.items() if count} == {"timeout_write": 1}
     assert server.stop_and_get_totals()["commands"] == bench.total
 
 

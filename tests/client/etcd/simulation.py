@@ -27,8 +27,9 @@ from paxos_twisted_client import (
     UnavailableError,
 )
 from paxos_twisted_client.adapters.twisted import TwistedRunner, _ForcedCancellation, cancelable, make_reactor_io
+from paxos_twisted_client.core.cluster_view import ClusterView
 from paxos_twisted_client.core.codec import Codec
-from paxos_twisted_client.core.pool import ClusterView, Pool
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.etcd import Event, Lock
 from paxos_twisted_lab.simulator.devices import sockets
 from paxos_twisted_lab.simulator.devices.wan import Wan

@@ -18,7 +18,8 @@ from paxos_twisted.common.types import ClientId, NodeId, ReconnectCause
 from paxos_twisted.protocol.client import ANY_STALENESS, FINAL_REJECTIONS
 from paxos_twisted.protocol.frames import FrameReader
 from paxos_twisted_client.adapters.twisted import make_reactor_io
-from paxos_twisted_client.core.pool import Pool, ReconnectEvent
+from paxos_twisted_client.core.discovery_log import ReconnectEvent
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import FAILED, OK, Request
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_lab.simulator.devices.sockets import SimEndpoint
