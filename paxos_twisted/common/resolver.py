@@ -10,9 +10,6 @@ from typing import Final
 
 from paxos_twisted.common.address import Address
 
-ATTEMPT_DELAY_S: Final = 0.25
-"""Delay before the next address is tried in parallel, as recommended by RFC 8305."""
-
 
 class NameResolutionError(OSError):
     """A host name could not be resolved, or the lookup timed out."""

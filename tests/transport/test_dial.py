@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from paxos_twisted.common import resolver as module
 from paxos_twisted.common.address import Address
+from paxos_twisted.common.address_race import ATTEMPT_DELAY_S
 from paxos_twisted.common.limits import ACCEPTS_PER_TURN_MAX
 from paxos_twisted.common.resolver import (
     DNS_CACHE_TTL_S,
@@ -26,7 +27,7 @@ from paxos_twisted.common.resolver import (
     resolve_async,
 )
 from paxos_twisted.transport import dial as dial_module
-from paxos_twisted.transport.dial import ATTEMPT_DELAY_S, HostnameConnector
+from paxos_twisted.transport.dial import HostnameConnector
 from paxos_twisted.transport.errors import describe_network_error
 from paxos_twisted.transport.transport import ACCEPTS_PER_TURN_MIN, SocketFactory, TcpEndpoint
 from paxos_twisted_lab.local.ports import allocate_ports

@@ -9,8 +9,9 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from paxos_twisted.common.address import Address
+from paxos_twisted.common.address_race import AddressRace
 from paxos_twisted.common.principal import AuthenticationError, Principal
-from paxos_twisted.common.resolver import ATTEMPT_DELAY_S, LookupResult, look_up, resolve_async
+from paxos_twisted.common.resolver import LookupResult, look_up, resolve_async
 from paxos_twisted.common.socket_errors import describe_connect_errno
 from paxos_twisted.security.identity import Certificate, Identity, describe_tls_error
 from paxos_twisted_client.core.interfaces import Timer, TransportObserver
@@ -54,9 +55,8 @@ class Dialer:
         self._port = address.port
         self._on_done = on_done
         self._lookup: list[LookupResult] = []
-        self._hosts: list[str] = []
+        self._race = AddressRace[int](loop.call_later, self._start_attempt, self._on_all_failed)
         self._attempts: list[socket.socket] = []
-        self._error = 0
         self._timer = loop.call_later(0, self._check_lookup)
         if address.is_numeric:
             self._lookup.append([address.host])
@@ -66,6 +66,7 @@ class Dialer:
     def cancel(self) -> None:
         """Abandon all pending attempts."""
         self._timer.cancel()
+        self._race.stop()
         while self._attempts:
             sock = self._attempts.pop()
             self._loop.remove_writer(sock)
@@ -88,20 +89,15 @@ class Dialer:
         if not self._lookup:
             self._timer = self._loop.call_later(LOOKUP_POLL_INTERVAL_S, self._check_lookup)
         elif isinstance(result := self._lookup[0], list):
-            self._hosts = list(result)
-            self._try_next()
+            self._race.start(result)
         else:
             self._on_done(str(result))
 
-    def _try_next(self) -> None:
-        self._timer.cancel()
-        host = self._hosts.pop(0)
-        if self._hosts:
-            self._timer = self._loop.call_later(ATTEMPT_DELAY_S, self._try_next)
+    def _start_attempt(self, host: str) -> None:
         try:
             sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
         except OSError as error:
-            self._on_failed(_get_errno(error))
+            self._race.on_failed(_get_errno(error))
             return
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -112,25 +108,21 @@ class Dialer:
             self._loop.add_writer(sock, lambda: self._on_writable(sock))
         else:
             sock.close()
-            self._on_failed(code)
+            self._race.on_failed(code)
 
     def _on_writable(self, sock: socket.socket) -> None:
         self._attempts.remove(sock)
         self._loop.remove_writer(sock)
         if code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
             sock.close()
-            self._on_failed(code)
+            self._race.on_failed(code)
         else:
             self.cancel()
             self._on_done(sock)
 
-    def _on_failed(self, code: int) -> None:
-        if self._error != errno.ECONNREFUSED:  # A refusal is more informative than a missing IPv6 route.
-            self._error = code
-        if self._hosts:
-            self._try_next()
-        elif not self._attempts:
-            self._on_done(describe_connect_errno(self._error))
+    def _on_all_failed(self, codes: list[int]) -> None:
+        # A refusal is more informative than a missing IPv6 route.
+        self._on_done(describe_connect_errno(errno.ECONNREFUSED if errno.ECONNREFUSED in codes else codes[-1]))
 
 
 class SocketTransport:
