@@ -17,7 +17,7 @@ from paxos_twisted.cli.backup_commands import _write_atomically
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.ownership import check_protected
 from paxos_twisted.common.types import Slot
-from paxos_twisted.statemachine.replicated_state import compute_snapshot_digest
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from paxos_twisted.storage.backup import BackupHeader, BackupTrailer
 from paxos_twisted_lab.local.processes import spawn
 

@@ -59,7 +59,8 @@ from paxos_twisted.statemachine.applications.adapter import FireTimer
 from paxos_twisted.statemachine.applications.context import TIMERS_TABLE
 from paxos_twisted.statemachine.clients.idempotency import IdempotencyStore
 from paxos_twisted.statemachine.optional import Recoverable
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from paxos_twisted.statemachine.tables.row_validation import RowValidator
 from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.storage.backup import BackupHeader

@@ -42,7 +42,8 @@ from paxos_twisted.replica.config import RecoveredState
 from paxos_twisted.replica.integrity.replay_check import ReplayVerifier
 from paxos_twisted.statemachine.applications.versions import ApplicationVersionError
 from paxos_twisted.statemachine.effects import ReplayMismatchError
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, UnsupportedCommandError
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, UnsupportedCommandError
+from paxos_twisted.statemachine.snapshot_format import SnapshotError
 from paxos_twisted.storage.directory import DATABASE_FILE, DirectoryLock, enter_epoch, make_storage_id, read_metadata
 from paxos_twisted.storage.errors import REPLACEMENT_ADVICE, StorageCorruptError, StoreError, describe_error
 from paxos_twisted.storage.member_cache import MemberJoinTimes, load_initial_members, load_last_known_members

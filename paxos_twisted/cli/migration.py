@@ -20,7 +20,7 @@ from paxos_twisted.common.format_version import LATEST_FORMAT, OLDEST_FORMAT
 from paxos_twisted.protocol.command import wrap_in_array
 from paxos_twisted.statemachine.applications.adapter import ApplicationAdapter
 from paxos_twisted.statemachine.optional import Recoverable
-from paxos_twisted.statemachine.replicated_state import ENGINE_STATE_ID, compute_snapshot_digest
+from paxos_twisted.statemachine.snapshot_format import ENGINE_STATE_ID, compute_snapshot_digest
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.tables.row_validation import RowValidator
 from paxos_twisted.statemachine.tables.table import EncodedRows

@@ -10,7 +10,8 @@ from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.protocol.command import ApplicationVersion
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 
 UNKNOWN_TIME_MS: Final = 0
 """The decision time of the runs that a node replays from its disk, which it does before its first tick."""

@@ -6,13 +6,11 @@ from typing import NoReturn
 
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.catch_up.log_tail import LogTail
-from paxos_twisted.replica.catch_up.snapshots import (
-    SnapshotManager,
-    SnapshotReceiver,
-    SnapshotSender,
-    SnapshotStore,
-    SnapshotWriter,
-)
+from paxos_twisted.replica.catch_up.snapshot_receiver import SnapshotReceiver
+from paxos_twisted.replica.catch_up.snapshot_sender import SnapshotSender
+from paxos_twisted.replica.catch_up.snapshot_store import SnapshotStore
+from paxos_twisted.replica.catch_up.snapshot_writer import SnapshotWriter
+from paxos_twisted.replica.catch_up.snapshots import SnapshotManager
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.driver import Driver, ReplicaComponents
 from paxos_twisted.replica.durability.join_guard import JoinGuard

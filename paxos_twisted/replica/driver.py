@@ -65,12 +65,8 @@ from paxos_twisted.replica.status import ReplicaStatus, StatusReader
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.metadata import StateMetadata
 from paxos_twisted.statemachine.optional import UsesLocalClock, has_deadlines
-from paxos_twisted.statemachine.replicated_state import (
-    ReplicatedState,
-    SnapshotBuilder,
-    SnapshotError,
-    UnsupportedCommandError,
-)
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, UnsupportedCommandError
+from paxos_twisted.statemachine.snapshot_format import SnapshotBuilder, SnapshotError
 from paxos_twisted.statemachine.users import UserChangeOutcome
 
 THROTTLE_DURATION_MS = 3 * TICK_MS

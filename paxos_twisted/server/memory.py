@@ -14,7 +14,7 @@ from typing import Final
 from twisted.logger import Logger
 
 from paxos_twisted.common.limits import estimate_memory_mib
-from paxos_twisted.common.portability import MemoryLimit
+from paxos_twisted.common.memory_limit import MemoryLimit
 
 MIB: Final = 2**20
 

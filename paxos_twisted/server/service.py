@@ -53,7 +53,8 @@ from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.audit import AuditLog
 from paxos_twisted.statemachine.applications.versions import ApplicationVersionError, get_installed_versions
 from paxos_twisted.statemachine.effects import ReplayMismatchError
-from paxos_twisted.statemachine.replicated_state import SnapshotError, UnsupportedCommandError
+from paxos_twisted.statemachine.replicated_state import UnsupportedCommandError
+from paxos_twisted.statemachine.snapshot_format import SnapshotError
 from paxos_twisted.storage.directory import create
 from paxos_twisted.transport.gate import GateFactory
 from paxos_twisted.transport.tls import OptionalTlsServerFactory

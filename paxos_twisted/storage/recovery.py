@@ -32,13 +32,9 @@ from paxos_twisted.consensus.records import (
 )
 from paxos_twisted.statemachine.applications.versions import ApplicationVersionError
 from paxos_twisted.statemachine.effects import ReplayMismatchError
-from paxos_twisted.statemachine.replicated_state import (
-    Chunk,
-    ReplicatedState,
-    SnapshotError,
-    compute_snapshot_digest,
-    replay,
-)
+from paxos_twisted.statemachine.replay import replay
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.snapshot_format import Chunk, SnapshotError, compute_snapshot_digest
 from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, get_row_crc
 from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError
 from paxos_twisted.storage.truncation import TruncationIndex

@@ -36,7 +36,7 @@ from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.statemachine.applications.methods import get_interface
 from paxos_twisted.statemachine.applications.versions import get_installed_versions
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from tests.apps.helpers import stamp
 
 RECORDED_APPS: Final = (*BUILTIN_APPS, "etcd")
@@ -95,6 +95,13 @@ def identify(path: Path) -> dict[str, str]:
     return {"fingerprint": version.fingerprint, "schema": version.schema}
 
 
+def hash_state(state: ReplicatedState) -> str:
+    builder = state.begin_snapshot()
+    while builder.next_chunk() is not None:
+        pass
+    return builder.digest()
+
+
 def replay(name: str) -> dict[str, str]:
     """Apply an application's log and return digests of the final state and of all results."""
     application = load_custom(CUSTOM_FILES[name]) if name in CUSTOM_FILES else APPLICATIONS[name].state_machine()
@@ -105,7 +112,7 @@ def replay(name: str) -> dict[str, str]:
         for result in state.apply(Slot(state.applied + 1), state.decoder.decode(run)):
             results.update(msgspec.msgpack.encode(result))
     return {
-        "state": compute_snapshot_digest(state.applied, list(iter_snapshot_chunks(state))),
+        "state": hash_state(state),
         "results": results.hexdigest(),
     }
 

@@ -18,7 +18,8 @@ from paxos_twisted.apps.auction.state_machine import (
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.statemachine.applications.adapter import TimerFired
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from tests.apps.helpers import apply_at, make_auction_house, observe_topics, stamp
 
 T0 = 1_700_000_000_000

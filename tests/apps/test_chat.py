@@ -23,7 +23,8 @@ from paxos_twisted.apps.struct_json import StructDecoder, to_json
 from paxos_twisted.common.limits import ROW_OVERHEAD_BYTES
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.command import Command
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from tests.apps.helpers import apply_at, make_chat, observe_topics, stamp
 
 CLIENT = 7

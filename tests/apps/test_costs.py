@@ -16,7 +16,8 @@ from paxos_twisted.apps.kv import state_machine as kv
 from paxos_twisted.apps.kv.limits import KV_PAGE_KEYS_MAX
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.statemachine.optional import HasDeadlines
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from paxos_twisted.statemachine.state_machine import StateMachine
 from tests.apps.helpers import apply_at, make_auction_house, make_chat, stamp
 

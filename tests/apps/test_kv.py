@@ -32,14 +32,9 @@ from paxos_twisted.apps.kv.state_machine import (
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.protocol.command import Command
-from paxos_twisted.statemachine.replicated_state import (
-    ReplicatedState,
-    SnapshotError,
-    UnsupportedCommandError,
-    compute_snapshot_digest,
-    iter_snapshot_chunks,
-    replay,
-)
+from paxos_twisted.statemachine.replay import replay
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, UnsupportedCommandError, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import SnapshotError, compute_snapshot_digest
 from paxos_twisted.statemachine.state_machine import Footprint
 from tests.example_counts import scale_examples
 

@@ -15,7 +15,7 @@ from click.testing import CliRunner, Result
 from rich.console import Console
 
 from paxos_twisted.admin.admin_client import DiskStatus, MemberStatus, find_leader, select_current
-from paxos_twisted.cli import main, member_commands
+from paxos_twisted.cli import main, member_commands, member_statuses, reconfigure
 from paxos_twisted.cli.click_group import ProgramGroup
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import load
@@ -147,12 +147,17 @@ def test_survivor_of_old_incarnation_is_not_preferred() -> None:
     assert (find_leader(statuses.values()), list(select_current(statuses))) == (2, [2, 3])
 
 
+def replace_statuses(monkeypatch: pytest.MonkeyPatch, fetch_statuses) -> None:
+    for module in member_statuses, reconfigure:
+        monkeypatch.setattr(module, "fetch_statuses", fetch_statuses)
+
+
 def test_recovered_and_original_clusters_are_not_merged(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Merging a recovered cluster with the original would discard the data of one of them."""
     members = [MemberStatus(node, "") for node in (1, 2, 3)]
     recovered = make_status(3, epoch=1, recovery_id="2026-12-22 10:00:00 UTC 5f", members=members[2:])
     statuses = make_statuses(n1=make_status(1, members=members), n3=recovered)
-    monkeypatch.setattr(member_commands, "fetch_statuses", lambda apis: statuses)
+    replace_statuses(monkeypatch, lambda apis: statuses)
     result = CliRunner().invoke(main.cli, ["member", "apply", "--config", str(config)])
     assert (result.exit_code, result.stderr.partition(":")[0]) == (1, "two clusters are running")
 
@@ -166,7 +171,7 @@ def test_retried_change_waits_for_new_majority(
     statuses = make_statuses(
         n1=make_status(1, epoch=epoch, storage_id="a", members=members), n2=make_status(2, epoch=1, members=members)
     )
-    monkeypatch.setattr(member_commands, "fetch_statuses", lambda apis: statuses)
+    replace_statuses(monkeypatch, lambda apis: statuses)
     result = CliRunner().invoke(main.cli, ["member", "remove", "2", "3", "--wait", "1ms", "--config", str(config)])
     assert (result.exit_code, text in result.stderr) == (code, True), result.stderr
 
@@ -174,8 +179,8 @@ def test_retried_change_waits_for_new_majority(
 def test_concurrent_membership_change_is_reported(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     members = [MemberStatus(node, "") for node in (1, 2, 3)]
     samples = [make_statuses(n1=make_status(1, epoch=epoch, members=members)) for epoch in (1, 1, 0)]
-    monkeypatch.setattr(member_commands, "fetch_statuses", lambda apis: samples.pop())
-    monkeypatch.setattr(member_commands, "_prepare_snapshots", lambda *_: None)
+    replace_statuses(monkeypatch, lambda apis: samples.pop())
+    monkeypatch.setattr(member_commands, "prepare_snapshots", lambda *_: None)
     result = CliRunner().invoke(main.cli, ["member", "remove", "2", "3", "--config", str(config)])
     assert (result.exit_code, result.stderr.partition(";")[0]) == (1, "the membership was changed concurrently")
 
@@ -214,9 +219,9 @@ def test_multistep_change_rechecks_nodes_between_steps(
         }
         return statuses | {node: UNREACHABLE for node in apis if requests and node in failed}
 
-    monkeypatch.setattr(member_commands, "fetch_statuses", fetch_statuses)
-    monkeypatch.setattr(member_commands, "_submit_reconfiguration", submit)
-    for step in "_check_addresses", "_prepare_snapshots":
+    replace_statuses(monkeypatch, fetch_statuses)
+    monkeypatch.setattr(reconfigure, "_submit_reconfiguration", submit)
+    for step in "_check_addresses", "prepare_snapshots":
         monkeypatch.setattr(member_commands, step, lambda *_: None)
     result = CliRunner().invoke(main.cli, ["member", "apply", "--wait", "10m", "--config", str(path)])
     assert (requests, result.exit_code, text in result.stderr) == ([[1, 2, 3, 4, 5]], code, True), result.stderr
@@ -251,7 +256,7 @@ def test_member_arguments_determine_target_membership(
 ) -> None:
     members = [MemberStatus(node, "") for node in (1, 2, 3)]
     statuses = make_statuses(**{f"n{node}": make_status(node, members=members) for node in (1, 2, 3)})
-    monkeypatch.setattr(member_commands, "fetch_statuses", lambda apis: statuses)
+    replace_statuses(monkeypatch, lambda apis: statuses)
     applied: list[str] = []
     monkeypatch.setattr(
         member_commands, "_apply_membership", lambda *call_args: applied.append(" ".join(map(str, call_args[-1])))

@@ -21,7 +21,8 @@ from paxos_twisted.cli.point_in_time import ArchiveReplayer, RestoredState
 from paxos_twisted.common.format_version import LATEST_FORMAT, OLDEST_FORMAT
 from paxos_twisted.common.types import Slot
 from paxos_twisted.config.config import load
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.storage.backup import BackupHeader, stream_backup
 from tests.apps import recorded

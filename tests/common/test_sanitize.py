@@ -44,8 +44,8 @@ from paxos_twisted.observability.applied_log import AppliedLog, read_applied
 from paxos_twisted.observability.logs import LogFormatter, make_log_observer
 from paxos_twisted.observability.recording.page import render_player
 from paxos_twisted.protocol.command import Command
-from paxos_twisted.server.web.http import json_response as json_page
-from paxos_twisted.server.web.http import text_response as http_sentence
+from paxos_twisted.server.web.responses import json_response as json_page
+from paxos_twisted.server.web.responses import text_response as http_sentence
 from paxos_twisted.statemachine.applications.adapter import TimerFired
 from paxos_twisted.statemachine.optional import get_client_operations
 from paxos_twisted_client.cli.auction_screen import Countdown

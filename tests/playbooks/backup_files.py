@@ -12,7 +12,7 @@ from unittest import mock
 import msgspec
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
-from paxos_twisted.statemachine.replicated_state import compute_snapshot_digest
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from paxos_twisted.storage.backup import BackupHeader, BackupTrailer
 
 PROGRAMS = Path(__file__).parents[2] / "ansible/roles/backup/files"

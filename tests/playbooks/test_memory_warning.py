@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from paxos_twisted.common.limits import STATE_QUOTA_MIB_MAX, estimate_memory_mib
-from paxos_twisted.common.portability import find_memory_limit
+from paxos_twisted.common.memory_limit import find_memory_limit
 from paxos_twisted.server.memory import MIB
 from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.cluster_tools import check_output

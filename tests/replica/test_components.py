@@ -13,13 +13,11 @@ from paxos_twisted.consensus.engine import DecidedRun, DiskState
 from paxos_twisted.consensus.state_transfer import SnapshotOffer
 from paxos_twisted.protocol.client import NoLeader, Redirect, RequestRejected
 from paxos_twisted.replica.apply_queue import ApplyQueue
-from paxos_twisted.replica.catch_up.snapshots import (
-    SnapshotManager,
-    SnapshotReceiver,
-    SnapshotSender,
-    SnapshotStore,
-    SnapshotWriter,
-)
+from paxos_twisted.replica.catch_up.snapshot_receiver import SnapshotReceiver
+from paxos_twisted.replica.catch_up.snapshot_sender import SnapshotSender
+from paxos_twisted.replica.catch_up.snapshot_store import SnapshotStore
+from paxos_twisted.replica.catch_up.snapshot_writer import SnapshotWriter
+from paxos_twisted.replica.catch_up.snapshots import SnapshotManager
 from paxos_twisted.replica.config import RecoveredState
 from paxos_twisted.replica.durability.join_guard import JoinGuard, JoinState
 from paxos_twisted.replica.durability.write_barrier import WriteBarrier
@@ -31,7 +29,8 @@ from paxos_twisted.replica.requests.flow_control import FlowControl
 from paxos_twisted.replica.requests.proposal_queue import ProposalQueue
 from paxos_twisted.replica.requests.request_handler import RequestHandler
 from paxos_twisted.replica.status import ReplicaStatus, StatusReader
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from tests.consensus.harness import make_idle_links, make_voters
 from tests.replica.fakes import ONE, TWO, RecordingIO, make_config, make_deposit
 

@@ -51,13 +51,8 @@ from paxos_twisted.server.net.handshake import HandshakeError, decode_hello
 from paxos_twisted.server.service import make_node
 from paxos_twisted.server.web.authorization import ACTION_PERMISSIONS
 from paxos_twisted.statemachine.optional import Timestamped
-from paxos_twisted.statemachine.replicated_state import (
-    ReplicatedState,
-    SnapshotError,
-    SnapshotLoader,
-    compute_snapshot_digest,
-    iter_snapshot_chunks,
-)
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import SnapshotError, SnapshotLoader, compute_snapshot_digest
 from paxos_twisted.statemachine.users import UserTable, extract_user_id, make_session_id
 from paxos_twisted.statemachine.users import hash_token as key_of
 from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader, stream_backup

@@ -14,8 +14,8 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.replica.clocks.cluster_clock import ClusterClock
 from paxos_twisted.server.epoch import assemble
 from paxos_twisted.server.web.admin_api import AdminApi
-from paxos_twisted.server.web.http import AdminRequestError
 from paxos_twisted.server.web.live_ui import LiveUi
+from paxos_twisted.server.web.responses import AdminRequestError
 
 NOW_MS = 1_800_000_000_000
 DAY_MS = 86_400_000

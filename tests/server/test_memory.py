@@ -6,7 +6,7 @@ import pytest
 from twisted.logger import LogLevel, capturedLogs
 
 from paxos_twisted.common.limits import LIMITS, estimate_memory_mib
-from paxos_twisted.common.portability import MemoryLimit, find_memory_limit
+from paxos_twisted.common.memory_limit import MemoryLimit, find_memory_limit
 from paxos_twisted.server.memory import MIB, MemoryCheck
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"

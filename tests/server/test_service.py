@@ -17,7 +17,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankResult
 from paxos_twisted.common.address import Address
-from paxos_twisted.common.portability import MemoryLimit
+from paxos_twisted.common.memory_limit import MemoryLimit
 from paxos_twisted.common.resolver import NameResolutionError
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Round, Slot
 from paxos_twisted.config.config import Config, parse
@@ -46,7 +46,7 @@ from paxos_twisted.server.service import NodeService, make_node
 from paxos_twisted.server.web import trace_stream
 from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.audit import AuditLog
-from paxos_twisted.server.web.http import AdminRequestError
+from paxos_twisted.server.web.responses import AdminRequestError
 from paxos_twisted.storage.errors import StoreNotEmptyError
 from paxos_twisted.storage.sqlite_store import SqliteStore
 from paxos_twisted.transport import dial

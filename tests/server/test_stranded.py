@@ -7,7 +7,7 @@ import pytest
 from paxos_twisted.server.lifecycle import NodeState
 from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.audit import AuditLog
-from paxos_twisted.server.web.http import AdminRequestError
+from paxos_twisted.server.web.responses import AdminRequestError
 from paxos_twisted.storage import sqlite_store
 from tests.server.test_service import RawClient, cluster, get_not_ready_causes  # noqa: F401 - a fixture
 

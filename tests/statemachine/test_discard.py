@@ -9,7 +9,8 @@ from paxos_twisted.apps.etcd.state_machine import Etcd
 from paxos_twisted.protocol.command import UserChange
 from paxos_twisted.statemachine import replicated_state
 from paxos_twisted.statemachine.optional import Recoverable, Upgradable
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from tests.statemachine.applications.test_application import Replica
 
 

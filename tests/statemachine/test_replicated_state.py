@@ -12,13 +12,8 @@ from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WI
 from paxos_twisted.common.limits import LIMITS, SNAPSHOT_CHUNK_BYTES_MAX, Limits
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.protocol.command import NOOP, Command, Reconfiguration, Rejection, wrap_in_array
-from paxos_twisted.statemachine.replicated_state import (
-    ReplicatedState,
-    SnapshotError,
-    compute_snapshot_digest,
-    is_rejection,
-    iter_snapshot_chunks,
-)
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, is_rejection, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import SnapshotError, compute_snapshot_digest
 
 TTL_SLOTS = 100_000
 

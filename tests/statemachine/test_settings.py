@@ -8,12 +8,8 @@ import pytest
 from paxos_twisted.apps.kv.state_machine import KeyValueStore, Put
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.protocol.command import Barrier, Command, SettingsChange, UserChange
-from paxos_twisted.statemachine.replicated_state import (
-    ReplicatedState,
-    compute_snapshot_digest,
-    is_rejection,
-    iter_snapshot_chunks,
-)
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, is_rejection, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from paxos_twisted.statemachine.users import make_session_id
 
 both_orders = pytest.mark.parametrize("is_ordered", [True, False], ids=["total order", "generations"])

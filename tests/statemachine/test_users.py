@@ -14,7 +14,8 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.principal import AuthenticationError, Principal
 from paxos_twisted.common.types import NO_SLOT, ClientId, Slot
 from paxos_twisted.protocol.command import Command, Rejection, UserChange
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from paxos_twisted.statemachine.users import User, UserChangeOutcome, extract_user_id, implies, make_session_id
 
 

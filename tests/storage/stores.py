@@ -22,7 +22,7 @@ from paxos_twisted.consensus.records import (
     SnapshotCompleteRecord,
     VoteRecord,
 )
-from paxos_twisted.statemachine.replicated_state import compute_snapshot_digest
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from paxos_twisted.storage.checksum import ChecksumCodec
 from paxos_twisted.storage.directory import create
 from paxos_twisted.storage.recovery import RecoveryResult

@@ -17,7 +17,8 @@ from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.consensus.node_metadata import NodeMetadata, metadata_for_epoch
 from paxos_twisted.consensus.records import EpochTransitionRecord, PromiseRecord, SnapshotCompleteRecord
 from paxos_twisted.protocol.command import Command, MemberInfo, Reconfiguration
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from paxos_twisted.storage import database, directory
 from paxos_twisted.storage.directory import create, enter_epoch, get_file_id, read_metadata
 from paxos_twisted.storage.sqlite_store import SqliteStore, StoreCallbacks

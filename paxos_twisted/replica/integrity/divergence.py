@@ -17,7 +17,8 @@ from paxos_twisted.consensus.engine import PartialOrderEngine
 from paxos_twisted.consensus.state_transfer import ProgressReport
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import ReplicaConfig
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.snapshot_format import SnapshotBuilder
 
 IDLE_THRESHOLD_MS = 1000
 """Time for which the state must be unchanged before it is hashed."""

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from paxos_twisted.common.types import NO_SLOT, Label, NodeId, Slot, StateStatus
-from paxos_twisted.replica.catch_up.snapshots import SnapshotStore
+from paxos_twisted.replica.catch_up.snapshot_store import SnapshotStore
 from paxos_twisted.replica.config import RecoveredState
 from paxos_twisted.replica.durability.join_guard import JoinGuard
 from paxos_twisted.replica.integrity.divergence import DivergenceDetector

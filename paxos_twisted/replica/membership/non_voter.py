@@ -32,12 +32,9 @@ from paxos_twisted.replica.membership.peer_requests import (
 )
 from paxos_twisted.statemachine.applications.versions import ApplicationVersionError
 from paxos_twisted.statemachine.effects import ReplayMismatchError
-from paxos_twisted.statemachine.replicated_state import (
-    ReplicatedState,
-    SnapshotError,
-    SnapshotLoader,
-    replay,
-)
+from paxos_twisted.statemachine.replay import replay
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.snapshot_format import SnapshotError, SnapshotLoader
 from paxos_twisted.statemachine.users import UserTable
 
 FAILURES_MAX: Final = 3

@@ -46,7 +46,8 @@ from paxos_twisted.replica.membership.peer_requests import (
     SnapshotDownload,
     merge_peers,
 )
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, SnapshotVerifier
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.snapshot_format import SnapshotError, SnapshotVerifier
 
 MISSED_LOG_TIMEOUT_S: Final = 10.0
 """Timeout for each segment of the log that a lagging member fetches for its archivers."""

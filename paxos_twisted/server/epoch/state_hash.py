@@ -7,7 +7,8 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.snapshot_format import SnapshotBuilder
 
 WAIT_TIMEOUT_S = 0.5
 """Maximum time that callers wait for a new digest before they receive the previous one."""

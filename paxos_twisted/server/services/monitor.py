@@ -9,8 +9,8 @@ from twisted.application.service import Service
 from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted import __version__
+from paxos_twisted.common.memory_limit import find_memory_limit
 from paxos_twisted.common.nonblocking_output import count_dropped_lines
-from paxos_twisted.common.portability import find_memory_limit
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.base.readiness import NotReadyCause

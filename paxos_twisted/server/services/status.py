@@ -26,7 +26,7 @@ from paxos_twisted.server.peers.faults import format_rule
 from paxos_twisted.server.readiness import not_ready_reason
 from paxos_twisted.server.services.replica_service import ReplicaService
 from paxos_twisted.server.services.storage_service import StorageService
-from paxos_twisted.server.web.http import HttpResponse, json_response, text_response
+from paxos_twisted.server.web.responses import HttpResponse, json_response, text_response
 
 
 class NodeStatusProvider:

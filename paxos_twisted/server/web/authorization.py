@@ -15,7 +15,8 @@ from paxos_twisted.replica.driver import Driver
 from paxos_twisted.security.identity import ANONYMOUS, PROMETHEUS_USER
 from paxos_twisted.server.epoch.assemble import NodeComponents
 from paxos_twisted.server.web.audit import ACCEPTED_OUTCOMES, AuditEntry, AuditLog
-from paxos_twisted.server.web.http import READ_ACTION, AdminRequestError, CatchUp
+from paxos_twisted.server.web.http import READ_ACTION, CatchUp
+from paxos_twisted.server.web.responses import AdminRequestError
 from paxos_twisted.statemachine.users import UserTable
 
 ACTION_PERMISSIONS: Final = {

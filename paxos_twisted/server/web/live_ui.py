@@ -20,7 +20,8 @@ from paxos_twisted.config.config import Config
 from paxos_twisted.observability.recording.page import LIVE_UI_CSP, Recording
 from paxos_twisted.observability.recording.recording_segment import NodeHealth, RecordingSegment
 from paxos_twisted.server.recording.flight_recorder import FlightRecorder
-from paxos_twisted.server.web.http import HttpEndpoint, HttpResponse
+from paxos_twisted.server.web.http import HttpEndpoint
+from paxos_twisted.server.web.responses import HttpResponse
 
 SEGMENT_DURATION_MIN_S: Final = 0.1
 """Minimum duration of a segment, regardless of the polling rate."""

@@ -7,7 +7,7 @@ from typing import Final
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.web.server import Request
 
-from paxos_twisted.statemachine.replicated_state import SnapshotAbandonedError
+from paxos_twisted.statemachine.snapshot_format import SnapshotAbandonedError
 
 STALL_TIMEOUT_S: Final = 30.0
 """Time after which a client that has stopped reading is disconnected."""

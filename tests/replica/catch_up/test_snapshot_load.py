@@ -15,15 +15,10 @@ from paxos_twisted.consensus.multipaxos import election
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.consensus.state_transfer import SnapshotData, SnapshotOffer, SnapshotRequest, Throttle
-from paxos_twisted.replica.catch_up.snapshots import LOAD_WINDOW_CHUNKS
+from paxos_twisted.replica.catch_up.snapshot_receiver import LOAD_WINDOW_CHUNKS
 from paxos_twisted.replica.integrity.state_access import Outlet
-from paxos_twisted.statemachine.replicated_state import (
-    ReplicatedState,
-    SnapshotAbandonedError,
-    SnapshotError,
-    compute_snapshot_digest,
-    iter_snapshot_chunks,
-)
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import SnapshotAbandonedError, SnapshotError, compute_snapshot_digest
 from paxos_twisted_lab.simulator.devices.scheduler import WorkClock
 from paxos_twisted_lab.simulator.scenario import run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS

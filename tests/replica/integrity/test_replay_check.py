@@ -17,7 +17,8 @@ from paxos_twisted.replica.integrity.replay_check import ReplayVerifier
 from paxos_twisted.replica.integrity.state_access import Outlet
 from paxos_twisted.statemachine import replicated_state
 from paxos_twisted.statemachine.effects import ReplayMismatchError
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, replay
+from paxos_twisted.statemachine.replay import replay
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.storage.checksum import ChecksumCodec
 from paxos_twisted_lab.simulator.devices.disk import CLUSTER

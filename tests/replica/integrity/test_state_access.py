@@ -25,7 +25,7 @@ from paxos_twisted.server.epoch.state_hash import StateHasher
 from paxos_twisted.server.services.health import HealthMonitor
 from paxos_twisted.server.services.status import get_state_hash
 from paxos_twisted.server.web.admin_api import AdminApi
-from paxos_twisted.server.web.http import AdminRequestError
+from paxos_twisted.server.web.responses import AdminRequestError
 from paxos_twisted.statemachine import replicated_state
 from paxos_twisted.statemachine.effects import ReplayMismatchError
 from paxos_twisted_lab.simulator.devices.disk import flip_bit

@@ -52,7 +52,8 @@ from paxos_twisted.replica.membership.reconfiguration import (
     WriteTransition,
     may_be_outdated,
 )
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from tests.replica.exchanges import run_exchange
 from tests.replica.test_driver import InMemoryCluster, start_cluster
 

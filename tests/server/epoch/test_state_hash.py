@@ -8,7 +8,8 @@ from twisted.internet.task import Clock
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.common.types import Slot
 from paxos_twisted.server.epoch.state_hash import COOLDOWN_FACTOR, WAIT_TIMEOUT_S, StateHasher
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.snapshot_format import SnapshotBuilder
 
 CHUNK_S = 0.004
 

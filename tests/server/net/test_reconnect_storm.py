@@ -35,7 +35,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[EtcdNode]:
         monkeypatch.setattr(handshake_scheduler, name, 3600.0)
     for module in "transport.gate", "server.services.listener", "server.etcd.connection":
         monkeypatch.setattr(f"paxos_twisted.{module}.HANDSHAKE_TIMEOUT_S", 3600.0)
-    monkeypatch.setattr("paxos_twisted.server.web.http.HTTP_REQUEST_TIMEOUT_S", 3600.0)
+    monkeypatch.setattr("paxos_twisted.server.web.http_limits.HTTP_REQUEST_TIMEOUT_S", 3600.0)
     node = EtcdNode(tmp_path)
     yield node
     node.stop()

@@ -17,7 +17,7 @@ from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.replica.integrity.state_access import StateUnavailableError
 from paxos_twisted.server.web.admin_api import AdminApi
-from paxos_twisted.server.web.http import AdminRequestError, ProposalTimeoutError
+from paxos_twisted.server.web.responses import AdminRequestError, ProposalTimeoutError
 from paxos_twisted_lab.simulator.devices.disk import flip_bit
 from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.setup.reduced_limits import limit_turns, make_reduced_limits

@@ -19,7 +19,8 @@ from paxos_twisted.replica.catch_up.log_tail import LogTail
 from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server.web.audit import AuditLog
 from paxos_twisted.server.web.authorization import ARCHIVE_GRACE_MS, Authorizer
-from paxos_twisted.server.web.http import AccessPolicy, AdminRequestError, SiteInfo, make_site
+from paxos_twisted.server.web.http import AccessPolicy, SiteInfo, make_site
+from paxos_twisted.server.web.responses import AdminRequestError
 from paxos_twisted.statemachine.users import UserTable
 from tests.server.helpers import ServerHarness
 from tests.server.web.test_http import FakeNode, parse_response

@@ -28,17 +28,14 @@ from paxos_twisted.observability.metrics.catalog import Metrics
 from paxos_twisted.observability.metrics.metric_types import NodeLabels
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, HandshakeRejected
-from paxos_twisted.server.web.http import (
+from paxos_twisted.server.web.cached_response import (
     RENDER_PAUSE_S,
     RENDER_SLICE_S,
-    AccessPolicy,
-    AdminRequestError,
     CachedResponse,
-    HttpResponse,
     IncrementalCachedResponse,
-    SiteInfo,
-    make_site,
 )
+from paxos_twisted.server.web.http import AccessPolicy, SiteInfo, make_site
+from paxos_twisted.server.web.responses import AdminRequestError, HttpResponse
 
 
 class ParsedResponse(NamedTuple):

@@ -25,8 +25,9 @@ from paxos_twisted.common.limits import SNAPSHOT_CHUNK_BYTES_MAX
 from paxos_twisted.protocol.command import Command, TimedCommand, add_time
 from paxos_twisted.server.clients.codec import RequestCodec
 from paxos_twisted.statemachine.applications.methods import get_interface, unwrap_result
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
 from paxos_twisted.statemachine.rules import STRICT_FORMAT
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 
 T0 = 1_700_000_000_000
 CLIENTS = count(1000)

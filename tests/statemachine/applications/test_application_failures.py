@@ -22,7 +22,8 @@ from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.protocol.command import Command, Rejection
 from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
 from paxos_twisted.statemachine.optional import HasDeadlines
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from paxos_twisted.statemachine.state_machine import StateMachine
 from tests.apps.helpers import make_auction_house, make_chat, stamp
 from tests.statemachine.helpers import FAILED

@@ -6,7 +6,8 @@ import pytest
 
 from paxos_twisted.api import Message, Table
 from paxos_twisted.protocol.command import Command
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from paxos_twisted.statemachine.state_machine import StateMachine
 from tests.statemachine.helpers import FAILED
 

@@ -19,7 +19,8 @@ from paxos_twisted.config.config import load
 from paxos_twisted.consensus.epaxos.interference import make_footprint_decoder
 from paxos_twisted.protocol.command import Barrier, KeyedCommand, SettingsChange, UserChange
 from paxos_twisted.statemachine.clients.idempotency import compute_fingerprint
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from paxos_twisted.statemachine.users import make_session_id
 from paxos_twisted.storage.backup import BackupHeader
 from tests.apps.helpers import stamp

@@ -19,12 +19,8 @@ from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Deleted, 
 from paxos_twisted.common.limits import LIMITS, ROW_OVERHEAD_BYTES, STATE_QUOTA_OVERSHOOT_MIB
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.protocol.command import RECOMPUTE_USAGE, Barrier, Command, UserChange, wrap_in_array
-from paxos_twisted.statemachine.replicated_state import (
-    ReplicatedState,
-    compute_snapshot_digest,
-    is_rejection,
-    iter_snapshot_chunks,
-)
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, is_rejection, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import make_session_id
 

@@ -9,12 +9,8 @@ from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.protocol.command import Barrier, Command, Rejection, SettingsChange, wrap_in_array
 from paxos_twisted.statemachine.clients import sessions
-from paxos_twisted.statemachine.replicated_state import (
-    ENGINE_STATE_ID,
-    ReplicatedState,
-    is_rejection,
-    iter_snapshot_chunks,
-)
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, is_rejection, iter_snapshot_chunks
+from paxos_twisted.statemachine.snapshot_format import ENGINE_STATE_ID
 from paxos_twisted.statemachine.users import make_session_id
 
 

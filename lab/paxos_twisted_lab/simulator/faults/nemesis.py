@@ -16,7 +16,7 @@ from paxos_twisted.consensus.events import StepDownCause
 from paxos_twisted.consensus.exported_state import make_initial_state
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.server.peers.faults import FaultRule
-from paxos_twisted.statemachine.replicated_state import SnapshotAbandonedError
+from paxos_twisted.statemachine.snapshot_format import SnapshotAbandonedError
 from paxos_twisted.storage.backup import BackupReader
 from paxos_twisted_lab.simulator.checks.invariants import InvariantError
 from paxos_twisted_lab.simulator.devices.disk import DEFAULT_FREE_BYTES, READ_LATENCY_MS, DiskImage

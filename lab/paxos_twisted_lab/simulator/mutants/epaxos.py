@@ -38,7 +38,7 @@ from paxos_twisted.consensus.epaxos.quorums import thrifty_peers
 from paxos_twisted.consensus.epaxos.recovery import Recovery, RecoveryPhase
 from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.records import InstanceRecord
-from paxos_twisted.replica.catch_up.snapshots import SnapshotReceiver
+from paxos_twisted.replica.catch_up.snapshot_receiver import SnapshotReceiver
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted_lab.simulator.mutation import mutant
 

@@ -15,7 +15,7 @@ from paxos_twisted.consensus.primary_backup.view import FIRST_VIEW_NUMBER, first
 from paxos_twisted.consensus.primary_backup.view_service import PaxosViewService
 from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration
 from paxos_twisted.replica.apply_queue import ApplyQueue
-from paxos_twisted.replica.catch_up.snapshots import SnapshotStore
+from paxos_twisted.replica.catch_up.snapshot_store import SnapshotStore
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.membership import epoch_transition, reconfiguration
 from paxos_twisted.replica.membership.non_voter import ReconfigurationConfig

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from paxos_twisted.replica.catch_up.snapshots import SnapshotSender
+from paxos_twisted.replica.catch_up.snapshot_sender import SnapshotSender
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted_lab.simulator.mutation import mutant
 

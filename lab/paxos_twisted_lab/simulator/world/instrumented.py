@@ -13,7 +13,8 @@ from paxos_twisted.protocol.command import Command, Reconfiguration
 from paxos_twisted.replica.clocks.cluster_clock import ClusterClock
 from paxos_twisted.replica.clocks.proposer_time import Proposal, ProposerTimeSource
 from paxos_twisted.statemachine.failures import ApplicationFailed
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder, SnapshotLoader
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.snapshot_format import SnapshotBuilder, SnapshotLoader
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted_lab.simulator.checks.invariants import AnyCommand, InvariantError, Invariants
 from paxos_twisted_lab.simulator.devices.scheduler import Scheduler

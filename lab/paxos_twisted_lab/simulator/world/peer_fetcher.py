@@ -20,7 +20,8 @@ from paxos_twisted.replica.membership.peer_requests import (
     SnapshotDownload,
 )
 from paxos_twisted.replica.membership.reconfiguration import may_be_outdated
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.snapshot_format import SnapshotBuilder
 from paxos_twisted_lab.simulator.world.instrumented import InstrumentedState
 
 

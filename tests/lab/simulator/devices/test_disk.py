@@ -17,7 +17,7 @@ from paxos_twisted.consensus.records import (
     TruncationRecord,
     VoteRecord,
 )
-from paxos_twisted.statemachine.replicated_state import compute_snapshot_digest
+from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from paxos_twisted.storage.errors import StorageCorruptError, StoreMissingError
 from paxos_twisted_lab.simulator.devices.disk import RETRY_MS, SimDisk
 from paxos_twisted_lab.simulator.devices.scheduler import Scheduler
