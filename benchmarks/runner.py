@@ -19,7 +19,7 @@ from benchmarks.systems.paxos_cluster import EtcdApplication, PaxosTwisted
 from benchmarks.systems.system import System, WireSystem
 from benchmarks.systems.zookeeper import ZooKeeper
 from paxos_twisted.admin.admin_client import NodeError
-from paxos_twisted_lab.backend import ClusterError
+from paxos_twisted_lab.harness.backend import ClusterError
 
 
 class Runner:

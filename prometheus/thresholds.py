@@ -10,8 +10,8 @@ from paxos_twisted.consensus.settings import Settings
 from paxos_twisted.observability.metrics.buckets import COMMIT_BOUNDS
 from paxos_twisted.observability.metrics.catalog import FSYNC_BOUNDS, LAG_BOUNDS
 from paxos_twisted.security.identity import EXPIRY_WARNING_S
-from paxos_twisted_lab.host_load import SATURATED_CPU_SHARE
-from paxos_twisted_lab.outage_limits import PROCESSING_MS, silence_limit
+from paxos_twisted_lab.harness.host_load import SATURATED_CPU_SHARE
+from paxos_twisted_lab.harness.outage_limits import PROCESSING_MS, silence_limit
 
 JOB: Final = "paxosnode"
 """The scrape job of the nodes."""

@@ -24,7 +24,7 @@
   kind: M
   says: "`ansible-playbook failover_test.yml`: kills the leader under load, waits, verifies, writes a report, exits non-zero on any violated property"
   tests:
-    - tests/lab/test_checkers.py
+    - tests/lab/experiments/test_checkers.py
     - tests/lab/simulator/world/test_backend.py::test_crash_test_causes_one_leader_change
   lab:
     - tests/playbooks/virtual_lab/test_deployment.py::test_cluster_survives_leader_crash_and_partition
@@ -54,8 +54,8 @@
   says: "`bankclient --bench`: lab benchmark mode with the RTT statistics list; machine-readable output too"
   tests:
     - tests/client/cli/test_bankclient_live.py::test_report_goes_to_stdout_and_progress_to_stderr
-    - tests/client/cli/test_bench.py
-    - tests/client/cli/test_statistics.py
+    - tests/client/cli/benchmark/test_bench.py
+    - tests/client/cli/benchmark/test_statistics.py
   lab:
     - tests/playbooks/virtual_lab/test_monitoring.py::test_failover_scenarios_pass
 
@@ -569,7 +569,7 @@
   kind: M
   says: "Synchronous: one request outstanding"
   tests:
-    - tests/client/cli/test_bench.py::test_each_client_sends_requests_sequentially
+    - tests/client/cli/benchmark/test_bench.py::test_each_client_sends_requests_sequentially
 - id: L5-91
   kind: M
   says: "Client-local sequence number, echoed in responses, used to match them"
@@ -591,7 +591,7 @@
   kind: M
   says: "Benchmark mode: number of requests by flag"
   tests:
-    - tests/client/cli/test_bench.py::test_each_client_sends_requests_sequentially
+    - tests/client/cli/benchmark/test_bench.py::test_each_client_sends_requests_sequentially
     - tests/client/cli/test_bankclient_live.py::test_report_goes_to_stdout_and_progress_to_stderr
 - id: L5-95
   kind: M
@@ -602,12 +602,12 @@
   kind: M
   says: "RTT statistics: mean, minimum, maximum, median, standard deviation"
   tests:
-    - tests/client/cli/test_statistics.py
+    - tests/client/cli/benchmark/test_statistics.py
 - id: L5-97
   kind: O
   says: "RTT statistics: 99th percentile"
   tests:
-    - tests/client/cli/test_statistics.py
+    - tests/client/cli/benchmark/test_statistics.py
 - id: L5-98
   kind: M
   says: "Reconnect to a different node on a redirect received as answer to a connection attempt"
@@ -726,7 +726,7 @@
   tests:
     - tests/checker/failover/test_breakdown.py
     - tests/lab/report/test_timeline.py
-    - tests/client/cli/test_bench.py::test_longest_gap_reports_timeout_share
+    - tests/client/cli/benchmark/test_bench.py::test_longest_gap_reports_timeout_share
   lab:
     - tests/playbooks/virtual_lab/test_monitoring.py::test_failover_scenarios_pass
   documents:
@@ -1159,8 +1159,8 @@
   kind: M
   says: "Server option `-skip_slots 1,2,3,4`: the initial master leaves these slots out; accepted on server 0 only"
   tests:
-    - tests/server/services/test_service_address.py::test_only_initial_multipaxos_leader_may_skip_slots
-    - tests/server/services/test_service_address.py::test_proposer_skips_slots_until_deposed
+    - tests/server/subservices/test_service_address.py::test_only_initial_multipaxos_leader_may_skip_slots
+    - tests/server/subservices/test_service_address.py::test_proposer_skips_slots_until_deposed
     - tests/integration/test_chat.py::test_course_experiments_pass
 - id: CH-14
   kind: M
@@ -1312,7 +1312,7 @@
   tests:
     - tests/integration/test_auction.py::test_first_server_serves_alone_and_last_survivor_finishes
     - tests/integration/test_chat.py::test_subscriber_misses_no_messages_across_failover
-    - tests/server/services/test_service_address.py
+    - tests/server/subservices/test_service_address.py
     - tests/test_doc_examples.py::test_page_examples_run_successfully[docs/teaching*
 - id: AU-05
   kind: M
@@ -1499,7 +1499,7 @@
   tests:
     - tests/integration/test_auction.py::test_first_server_serves_alone_and_last_survivor_finishes
     - tests/test_doc_examples.py::test_page_examples_run_successfully[docs/teaching*
-    - tests/server/services/test_service_address.py
+    - tests/server/subservices/test_service_address.py
 - id: AV-04
   kind: M
   says: "Several standbys can wait at once"
@@ -1564,7 +1564,7 @@
   kind: M
   says: "Server listens on port 8000 while the auction runs"
   tests:
-    - tests/server/services/test_service_address.py::test_leader_binds_service_address
+    - tests/server/subservices/test_service_address.py::test_leader_binds_service_address
     - tests/test_doc_examples.py::test_page_examples_run_successfully[docs/teaching*
 - id: AV-16
   kind: M
@@ -1591,13 +1591,13 @@
   kind: M
   says: "If the poll fails the standby tries to listen on the port; success makes it primary"
   tests:
-    - tests/server/services/test_service_address.py::test_leader_binds_service_address
+    - tests/server/subservices/test_service_address.py::test_leader_binds_service_address
     - tests/integration/test_chat.py::test_subscriber_misses_no_messages_across_failover
 - id: AV-21
   kind: M
   says: "If the port is taken it goes back to standby"
   tests:
-    - tests/server/services/test_service_address.py::test_new_leader_retries_until_port_is_free
+    - tests/server/subservices/test_service_address.py::test_new_leader_retries_until_port_is_free
 - id: AV-22
   kind: M
   says: "The new primary continues with the replicated start time and highest bid (the auction does not restart)"
@@ -1701,7 +1701,7 @@
   kind: M
   says: "Auctions: port takeover works on one host only; on three machines the address must move → three interchangeable front doors: same-host port takeover (parity), floating address, client-side endpoint list. Twisted 26.10 lets user code set SO_REUSEADDR/SO_REUSEPORT (release notes, twisted#9101)"
   tests:
-    - tests/server/services/test_service_address.py
+    - tests/server/subservices/test_service_address.py
     - tests/integration/test_chat.py::test_subscriber_misses_no_messages_across_failover
     - tests/integration/test_virtual_ip.py
     - tests/test_doc_examples.py::test_page_examples_run_successfully[docs/teaching*
@@ -1747,13 +1747,13 @@
   kind: M
   says: "Lab 5: standard deviation of sample or population? closed-loop clients hide stalls (LS-20) → state \"sample (n−1)\" in the output; report gaps and an open-loop mode besides the lab table"
   tests:
-    - tests/client/cli/test_statistics.py
-    - tests/client/cli/test_bench.py::test_open_loop_measures_latency_from_due_time
+    - tests/client/cli/benchmark/test_statistics.py
+    - tests/client/cli/benchmark/test_bench.py::test_open_loop_measures_latency_from_due_time
 - id: TR-14
   kind: M
   says: "Lab 5: 500 synchronous requests at sub-millisecond RTT end before a crash can be injected → the crash test counts acknowledged commands and kills at command k, not at time t"
   tests:
-    - tests/client/cli/test_bench.py::test_triggers_fire_at_exact_counts
+    - tests/client/cli/benchmark/test_bench.py::test_triggers_fire_at_exact_counts
     - tests/client/cli/test_bankclient_live.py::test_commands_apply_exactly_once_across_leader_crash
   lab:
     - tests/playbooks/virtual_lab/test_monitoring.py::test_failover_scenarios_pass

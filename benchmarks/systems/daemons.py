@@ -8,7 +8,7 @@ from pathlib import Path
 from signal import SIGKILL, Signals
 
 from benchmarks.usage import read_usage
-from paxos_twisted_lab.backend import ClusterError
+from paxos_twisted_lab.harness.backend import ClusterError
 from paxos_twisted_lab.local.processes import EXITED, Process, spawn
 
 READY_TIMEOUT_S = 60.0

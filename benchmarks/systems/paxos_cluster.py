@@ -25,7 +25,7 @@ from paxos_twisted.apps.kv.state_machine import Get, Put
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.yaml_loader import parse_yaml
-from paxos_twisted_lab.backend import ClusterError
+from paxos_twisted_lab.harness.backend import ClusterError
 from paxos_twisted_lab.local.cluster import LocalCluster
 
 BASELINE_TITLE = "Baseline"

@@ -13,7 +13,7 @@ from benchmarks.load import Load, LoadError
 from benchmarks.sample import Sample
 from benchmarks.systems.daemons import format_address
 from benchmarks.systems.system import System
-from paxos_twisted_lab.backend import ClusterError
+from paxos_twisted_lab.harness.backend import ClusterError
 from paxos_twisted_lab.local.ports import allocate_ports
 
 TIMEOUT_S = 30.0

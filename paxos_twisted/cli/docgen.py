@@ -9,11 +9,11 @@ from msgspec import inspect as msgspec_inspect
 
 from paxos_twisted.consensus.read_index import ReadIndexMessage
 from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted.consensus.state_transfer import TransferMessage
 from paxos_twisted.protocol import client, handshake
 from paxos_twisted.protocol.command import Command, KeyedCommand, TimedCommand, TimedKeyedCommand
 from paxos_twisted.protocol.forwarding import ForwardingMessage
 from paxos_twisted.protocol.schema import Shape
+from paxos_twisted.replica.catch_up.state_transfer import TransferMessage
 
 DOC_PATH: Final = Path(__file__).parents[2] / "docs" / "wire.md"
 SECTION_HEADING: Final = "## All messages"

@@ -31,13 +31,13 @@ from paxos_twisted.common.incarnation import derive_incarnation, extract_start_m
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Slot
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.engine import DecidedRun, Engine, LogCorruptError, StoredState
-from paxos_twisted.consensus.exported_state import make_recovery_state
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import DecisionRecord, LogRecord, payload_size
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.consensus.runs import RangeSet
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.apply_queue import ApplyQueue
+from paxos_twisted.replica.catch_up.exported_state import make_recovery_state
 from paxos_twisted.replica.config import RecoveredState
 from paxos_twisted.replica.integrity.replay_check import ReplayVerifier
 from paxos_twisted.statemachine.applications.versions import ApplicationVersionError

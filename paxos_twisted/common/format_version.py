@@ -12,7 +12,7 @@ Two restrictions apply:
   latest snapshot until it is replaced.
 - The state stays in memory across the upgrade, so `rebuild_indexes` must not depend on the format.
 
-`paxos_twisted_lab.next_version` simulates such a release for tests.
+`paxos_twisted_lab.local.next_version` simulates such a release for tests.
 """
 
 from typing import Final

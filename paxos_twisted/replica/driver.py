@@ -23,13 +23,6 @@ from paxos_twisted.consensus.events import (
 from paxos_twisted.consensus.node_metadata import DIVERGED_REASON, JoinHandshake
 from paxos_twisted.consensus.read_index import ReadIndexMessage
 from paxos_twisted.consensus.settings import TICK_MS
-from paxos_twisted.consensus.state_transfer import (
-    ProgressReport,
-    SnapshotMessage,
-    SnapshotRequest,
-    Throttle,
-    TransferMessage,
-)
 from paxos_twisted.protocol.command import (
     ApplicationVersion,
     Command,
@@ -45,6 +38,13 @@ from paxos_twisted.protocol.forwarding import ExpediteDecisions, ForwardedRun, F
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.catch_up.log_tail import LogTail
 from paxos_twisted.replica.catch_up.snapshots import SnapshotManager
+from paxos_twisted.replica.catch_up.state_transfer import (
+    ProgressReport,
+    SnapshotMessage,
+    SnapshotRequest,
+    Throttle,
+    TransferMessage,
+)
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.durability.join_guard import JoinGuard
 from paxos_twisted.replica.durability.write_barrier import WriteBarrier

@@ -1,4 +1,4 @@
-"""What an application can add to the server, beyond its state machine. `extensions` lists those that do."""
+"""What an application can add to the server, beyond its state machine. `extension_registry` lists those that do."""
 
 from collections.abc import Callable
 from typing import Any, NamedTuple

@@ -35,20 +35,20 @@ from paxos_twisted.observability.applied_log import AppliedLog, SlotObserver
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.security.identity import Identity, get_node_cert_path
 from paxos_twisted.server.epoch.assemble import ComponentFactory, NodeNetwork
-from paxos_twisted.server.extensions import find_extension
+from paxos_twisted.server.extension_registry import find_extension
 from paxos_twisted.server.lifecycle import Lifecycle, NodeState
 from paxos_twisted.server.net.connection_limits import DESIRED_FD_LIMIT
 from paxos_twisted.server.net.connections import ConnectionRegistry
 from paxos_twisted.server.net.turn import TurnScheduler
 from paxos_twisted.server.runtime_options import DEFAULT_RUNTIME_OPTIONS, RuntimeOptions
-from paxos_twisted.server.services.monitor import MonitorService
-from paxos_twisted.server.services.network_services import ListenerService, PeerService
-from paxos_twisted.server.services.replica_service import EpochObserver, ReplicaService
-from paxos_twisted.server.services.service_address import ServiceAddress
-from paxos_twisted.server.services.status import NodeStatusProvider
-from paxos_twisted.server.services.storage_service import StorageService
-from paxos_twisted.server.services.systemd import LagProbe, SystemdNotifier, Watchdog
-from paxos_twisted.server.services.web_service import WebService, make_node_site
+from paxos_twisted.server.subservices.monitor import MonitorService
+from paxos_twisted.server.subservices.network_services import ListenerService, PeerService
+from paxos_twisted.server.subservices.replica_service import EpochObserver, ReplicaService
+from paxos_twisted.server.subservices.service_address import ServiceAddress
+from paxos_twisted.server.subservices.status import NodeStatusProvider
+from paxos_twisted.server.subservices.storage_service import StorageService
+from paxos_twisted.server.subservices.systemd import LagProbe, SystemdNotifier, Watchdog
+from paxos_twisted.server.subservices.web_service import WebService, make_node_site
 from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.audit import AuditLog
 from paxos_twisted.statemachine.applications.versions import ApplicationVersionError, get_installed_versions
@@ -60,7 +60,7 @@ from paxos_twisted.transport.gate import GateFactory
 from paxos_twisted.transport.tls import OptionalTlsServerFactory
 from paxos_twisted.transport.transport import SocketFactory
 lazy from paxos_twisted.observability.chat_log import ChatLog
-lazy from paxos_twisted.server.services.auction_opener import AuctionOpener
+lazy from paxos_twisted.server.subservices.auction_opener import AuctionOpener
 
 READY_POLL_S: Final = 0.02
 """Time between readiness checks while `NodeService.when_ready` is waiting."""

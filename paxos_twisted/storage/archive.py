@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.types import Slot
-from paxos_twisted.consensus.exported_state import UNKNOWN_TIME_MS, LogSegment
+from paxos_twisted.replica.catch_up.exported_state import UNKNOWN_TIME_MS, LogSegment
 from paxos_twisted.storage.directory import sync_directory
 
 HTTP_GONE: Final = 410

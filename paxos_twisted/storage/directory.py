@@ -28,8 +28,8 @@ from paxos_twisted.common.incarnation import format_storage_id
 from paxos_twisted.common.limits import BALLAST_BYTES, BALLAST_STEP_BYTES
 from paxos_twisted.common.portability import preallocate, read_inode_generation, sync_file
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.consensus.node_metadata import NodeMetadata, extract_backup_digest
+from paxos_twisted.replica.catch_up.exported_state import InitialState
 from paxos_twisted.storage import database
 from paxos_twisted.storage.checksum import ChecksumCodec, LastCommit, LogEndMarker, StoreHeader, encode_store_header
 from paxos_twisted.storage.errors import (

@@ -22,8 +22,8 @@ from paxos_twisted.checker.verdict import Outcome
 from paxos_twisted.cli.check_history import check_loaded_history
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.config.config import make_config
-from paxos_twisted.consensus.exported_state import LogSegment
 from paxos_twisted.consensus.registry import ENGINES
+from paxos_twisted.replica.catch_up.exported_state import LogSegment
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.archive import ArchiveLogWriter, encode_segment
 from paxos_twisted.storage.backup import BackupHeader, stream_backup

@@ -18,7 +18,7 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.apps.reserved import ISOLATING_APPS
 from paxos_twisted.checker.history import History
 from paxos_twisted.checker.verdict import Outcome
-from paxos_twisted_lab.windowed_checker import WindowedChecker
+from paxos_twisted_lab.harness.windowed_checker import WindowedChecker
 from tests.apps.helpers import apply_at
 
 KEY_COUNT = 4

@@ -22,7 +22,6 @@ from paxos_twisted.common.incarnation import extract_start_ms
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.config.config import load, make_config
 from paxos_twisted.consensus.epaxos.snapshot_state import inherited_snapshot_state
-from paxos_twisted.consensus.exported_state import InitialState, make_initial_state
 from paxos_twisted.consensus.node_metadata import NodeMetadata, metadata_for_epoch
 from paxos_twisted.consensus.records import (
     AppendRecord,
@@ -32,6 +31,7 @@ from paxos_twisted.consensus.records import (
     VoteRecord,
 )
 from paxos_twisted.protocol.command import Reconfiguration
+from paxos_twisted.replica.catch_up.exported_state import InitialState, make_initial_state
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.directory import bootstrap, create, enter_epoch, get_lock_holder, read_metadata
 from tests.admin.statuses import UNREACHABLE, make_status

@@ -9,8 +9,8 @@ from paxos_twisted.apps.bank.cli import BANK_CLI
 from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
 from paxos_twisted.common.address import Address
 from paxos_twisted_client.adapters.twisted import make_reactor_io
-from paxos_twisted_client.cli.bench import Bench, BenchPlan
-from paxos_twisted_client.cli.report import build_json_report
+from paxos_twisted_client.cli.benchmark.generator import Bench, BenchPlan
+from paxos_twisted_client.cli.benchmark.report import build_json_report
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.latency_probe import PROBE_COUNT, sort_by_latency

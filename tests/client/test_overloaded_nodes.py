@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 from paxos_twisted.common.principal import NODE, Principal
 from paxos_twisted.protocol.client import NoLeader
 from paxos_twisted.protocol.handshake import HandshakeRejected
-from paxos_twisted_client.cli.bench_command import BENCH_CONNECT_TIMEOUT_S, BENCH_CONNECTS_MAX, connect_pools
+from paxos_twisted_client.cli.benchmark.command import BENCH_CONNECT_TIMEOUT_S, BENCH_CONNECTS_MAX, connect_pools
 from paxos_twisted_client.core.session import OK
 from paxos_twisted_client.limits import HANDSHAKE_WAIT_S
 from tests.client.harness import OP, ClientHarness, FakeNode

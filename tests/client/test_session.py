@@ -18,7 +18,7 @@ from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome, HandshakeRejected
 from paxos_twisted_client.adapters.twisted import close_pool
 from paxos_twisted_client.cli.connection_notices import ConnectionNotices
-from paxos_twisted_client.cli.repl import Repl
+from paxos_twisted_client.cli.manual.repl import Repl
 from paxos_twisted_client.core.session import Request
 from tests.client.harness import OP, ClientHarness, count_reconnects, redirect_in_cycle, refuse_dials
 

@@ -31,7 +31,7 @@ ALLOWED_USES = {
     ("lab/paxos_twisted_lab/webui/play.py", "task.Cooperator"): "replaces its clock",
     ("paxos_twisted/common/clock.py", "time.time_ns"): "converts monotonic timestamps",
     ("paxos_twisted/common/clock.py", "twisted.internet.reactor"): "installs the monotonic clock",
-    ("paxos_twisted/server/services/monitor.py", "time.time_ns"): "event timestamps",
+    ("paxos_twisted/server/subservices/monitor.py", "time.time_ns"): "event timestamps",
     (
         "paxos_twisted/server/web/admin_api.py",
         "time.time_ns",
@@ -62,7 +62,7 @@ ALLOWED_USES = {
     ("paxos_twisted/observability/metrics/registry.py", "time.time"): "host boot time",
     ("ansible/plugins/modules/paxos_alertmanager.py", "time.time"): "the end of the test alert",
     ("ansible/plugins/modules/paxos_alertmanager.py", "time.gmtime"): "the end of the test alert",
-    ("lab/paxos_twisted_lab/host_load.py", "time.time_ns"): "host boot time",
+    ("lab/paxos_twisted_lab/harness/host_load.py", "time.time_ns"): "host boot time",
     ("lab/paxos_twisted_lab/machines/__main__.py", "time.time"): "a scenario's time range on the dashboards",
     ("lab/paxos_twisted_lab/local/faulty_node.py", "time.time"): "injects clock skew",
     ("lab/paxos_twisted_lab/local/faulty_node.py", "time.time_ns"): "injects clock skew",

@@ -48,7 +48,7 @@ from paxos_twisted.server.web.responses import json_response as json_page
 from paxos_twisted.server.web.responses import text_response as http_sentence
 from paxos_twisted.statemachine.applications.adapter import TimerFired
 from paxos_twisted.statemachine.optional import get_client_operations
-from paxos_twisted_client.cli.auction_screen import Countdown
+from paxos_twisted_client.cli.auction.screen import Countdown
 from paxos_twisted_client.cli.outcomes import format_outcome
 from paxos_twisted_client.core.session import FAILED, Request
 

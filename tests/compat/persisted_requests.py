@@ -11,8 +11,8 @@ import msgspec
 from paxos_twisted.admin.admin_client import NodeError
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.common.types import NO_SLOT
-from paxos_twisted.consensus.exported_state import LogSegment
 from paxos_twisted.protocol.command import Command, InternalCommand, Reconfiguration, wrap_in_array
+from paxos_twisted.replica.catch_up.exported_state import LogSegment
 from paxos_twisted.storage.archive import decode_segment
 from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.compat.helpers import TIMEOUT_S

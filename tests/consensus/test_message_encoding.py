@@ -10,11 +10,11 @@ import msgspec
 import pytest
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus import state_transfer
 from paxos_twisted.consensus.epaxos import messages as epaxos
 from paxos_twisted.consensus.multipaxos import messages as multipaxos
 from paxos_twisted.consensus.node_metadata import JoinHandshake
 from paxos_twisted.protocol import forwarding
+from paxos_twisted.replica.catch_up import state_transfer
 
 NODE_1, NODE_2, NODE_3 = map(NodeId, (1, 2, 3))
 DEPS = (3, -1, 7)

@@ -7,14 +7,14 @@ import pytest
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.simulator.mutation import apply_mutant
-from tests.consensus.script import SCRIPTS, run_script
+from tests.consensus.script_runner import SCRIPTS, run_script
 
 SCRIPTS_BY_NAME = {f"{path.parent.name}/{path.stem}": path for path in SCRIPTS}
 
 
 @pytest.mark.parametrize("path", SCRIPTS_BY_NAME.values(), ids=SCRIPTS_BY_NAME)
 def test_script(path: Path) -> None:
-    assert run_script(path.read_text()) == path.read_text(), "if intended, run: python -m tests.consensus.script"
+    assert run_script(path.read_text()) == path.read_text(), "if intended, run: python -m tests.consensus.script_runner"
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,7 @@ from paxos_twisted.security.identity import Identity, make_token_identity
 from paxos_twisted.statemachine.users import hash_token
 from paxos_twisted.storage.directory import DATABASE_FILE, get_file_id
 from paxos_twisted.storage.member_cache import LAST_KNOWN_MEMBERS_FILE
-from paxos_twisted_lab.backend import ClusterError
+from paxos_twisted_lab.harness.backend import ClusterError
 from paxos_twisted_lab.local import maintenance
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.ports import allocate_ports

@@ -9,7 +9,7 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.storage.directory import DATABASE_FILE, get_file_id
 from paxos_twisted_lab.local.cluster import LocalCluster
-from paxos_twisted_lab.next_version import TALLY_OFFSET
+from paxos_twisted_lab.local.next_version import TALLY_OFFSET
 from tests.cluster_tools import check_output, run
 from tests.relaxed_timeouts import wait_for_convergence
 

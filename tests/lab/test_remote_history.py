@@ -8,8 +8,8 @@ import pytest
 from paxos_twisted.apps.bank.model import BankModel
 from paxos_twisted.checker.failover.loaders import load_timelines
 from paxos_twisted.checker.history import History, HistoryError, write_history
-from paxos_twisted_lab.backend import RemoteHistory
-from paxos_twisted_lab.load import Load, LoadError
+from paxos_twisted_lab.harness.backend import RemoteHistory
+from paxos_twisted_lab.harness.load import Load, LoadError
 from tests.checker.histories import build_history
 
 LINES = list(write_history(build_history(("deposit 1 5", "5", 0, 1)), BankModel()))

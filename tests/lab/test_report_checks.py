@@ -19,11 +19,11 @@ import paxos_twisted
 import paxos_twisted_lab
 from paxos_twisted.admin.admin_client import SlotCounts
 from paxos_twisted.admin.consistency_check import CheckResult, Verdict, check_consistency
-from paxos_twisted_lab import checkers, local_backend
-from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.commands.runner import run_experiment
-from paxos_twisted_lab.experiment import Reporter
-from paxos_twisted_lab.experiments import auction, chat, epaxos_examples, soak
+from paxos_twisted_lab.experiments import auction, chat, checkers, epaxos_examples, soak
+from paxos_twisted_lab.experiments.scripting import Reporter
+from paxos_twisted_lab.harness.backend import ClusterError
+from paxos_twisted_lab.local import backend as local_backend
 from paxos_twisted_lab.local.overlapping_faults import OverlapScheduler
 from paxos_twisted_lab.report.model import LongerWait
 from tests.admin.statuses import UNREACHABLE, make_status, make_statuses

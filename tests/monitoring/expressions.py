@@ -13,7 +13,7 @@ from grafana.layout import FOLDER
 from paxos_twisted.observability.metrics.catalog import list_families
 from paxos_twisted.observability.metrics.metric_types import LabelSource
 from paxos_twisted.observability.metrics.registry import new_registry
-from paxos_twisted_client.cli.metrics import BenchMetrics
+from paxos_twisted_client.cli.benchmark.metrics import BenchMetrics
 from paxos_twisted_lab.machines.metrics import ProgressMetrics, ResultMetrics
 from prometheus.__main__ import RULES_DIR as RULES
 from prometheus.hosts import PRESSURE_RESOURCES

@@ -11,14 +11,14 @@ from click.testing import CliRunner
 
 from paxos_twisted.admin.consistency_check import Verdict
 from paxos_twisted.security.ca import issue_certificates
-from paxos_twisted_lab.experiment import Experiment, run_script
 from paxos_twisted_lab.experiments.crash_tests import SCENARIOS, run_crash_test
-from paxos_twisted_lab.host_load import HostLoad
+from paxos_twisted_lab.experiments.scripting import Experiment, run_script
+from paxos_twisted_lab.harness.host_load import HostLoad
+from paxos_twisted_lab.harness.outage_limits import OutageLimit
 from paxos_twisted_lab.local.ports import allocate_ports
 from paxos_twisted_lab.machines import __main__ as runner
 from paxos_twisted_lab.machines.backend import Service
 from paxos_twisted_lab.machines.publisher import RelayClient
-from paxos_twisted_lab.outage_limits import OutageLimit
 from paxos_twisted_lab.report.model import Report, ScenarioResult
 from paxos_twisted_lab.simulator.world.backend import SimulatedBackend
 from tests.monitoring.live_prometheus import running_prometheus

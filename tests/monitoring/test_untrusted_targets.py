@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from paxos_twisted.checker.failover.breakdown import PHASES
-from paxos_twisted_client.cli.metrics import BenchMetrics
+from paxos_twisted_client.cli.benchmark.metrics import BenchMetrics
 from paxos_twisted_lab.experiments.crash_tests import SCENARIOS
 from paxos_twisted_lab.machines.metrics import ProgressMetrics, ResultMetrics, make_key
 from prometheus.servers import HERE, PrometheusClient, run_prometheus, wait_until

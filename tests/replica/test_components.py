@@ -10,7 +10,6 @@ from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.engine import DecidedRun, DiskState
-from paxos_twisted.consensus.state_transfer import SnapshotOffer
 from paxos_twisted.protocol.client import NoLeader, Redirect, RequestRejected
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.catch_up.snapshot_receiver import SnapshotReceiver
@@ -18,6 +17,7 @@ from paxos_twisted.replica.catch_up.snapshot_sender import SnapshotSender
 from paxos_twisted.replica.catch_up.snapshot_store import SnapshotStore
 from paxos_twisted.replica.catch_up.snapshot_writer import SnapshotWriter
 from paxos_twisted.replica.catch_up.snapshots import SnapshotManager
+from paxos_twisted.replica.catch_up.state_transfer import SnapshotOffer
 from paxos_twisted.replica.config import RecoveredState
 from paxos_twisted.replica.durability.join_guard import JoinGuard, JoinState
 from paxos_twisted.replica.durability.write_barrier import WriteBarrier

@@ -27,7 +27,6 @@ from paxos_twisted.consensus.records import (
     VoteRecord,
 )
 from paxos_twisted.consensus.settings import TICK_MS
-from paxos_twisted.consensus.state_transfer import SnapshotData, SnapshotOffer, Throttle
 from paxos_twisted.protocol.client import (
     NoLeader,
     OpReply,
@@ -40,6 +39,7 @@ from paxos_twisted.protocol.client import (
 from paxos_twisted.protocol.command import Command, UserChange
 from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.replica.build import build_replica
+from paxos_twisted.replica.catch_up.state_transfer import SnapshotData, SnapshotOffer, Throttle
 from paxos_twisted.replica.clocks.cluster_clock import ClusterClock
 from paxos_twisted.replica.clocks.proposer_time import ProposerTimeSource
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig

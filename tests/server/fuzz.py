@@ -39,12 +39,12 @@ from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import ConfigError, parse
 from paxos_twisted.config.render import make_config
 from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted.consensus.state_transfer import TransferMessage
 from paxos_twisted.protocol.client import ReadRequest, Subscribe, encode_read_batch, encode_request_batch
 from paxos_twisted.protocol.command import Command, KeyedCommand, UserChange, wrap_in_array
 from paxos_twisted.protocol.frames import FrameError, FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PeerHello
 from paxos_twisted.protocol.json_lines import to_json_line
+from paxos_twisted.replica.catch_up.state_transfer import TransferMessage
 from paxos_twisted.security.ca import issue_certificates
 from paxos_twisted.security.identity import ANONYMOUS, Identity, get_node_cert_path
 from paxos_twisted.server.net.handshake import HandshakeError, decode_hello

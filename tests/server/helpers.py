@@ -20,7 +20,6 @@ from paxos_twisted.common.principal import Principal
 from paxos_twisted.common.types import ClientId, NodeId
 from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatRequest, Learn, Message
-from paxos_twisted.consensus.state_transfer import TransferMessage
 from paxos_twisted.observability.metrics.metric_types import Histogram
 from paxos_twisted.protocol.command import Command, split_run
 from paxos_twisted.protocol.forwarding import ForwardedRun
@@ -33,6 +32,7 @@ from paxos_twisted.protocol.handshake import (
     PeerHello,
     PeerWelcome,
 )
+from paxos_twisted.replica.catch_up.state_transfer import TransferMessage
 from paxos_twisted.replica.requests.reads import ReadBatch
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.port import ClientPort
@@ -41,7 +41,7 @@ from paxos_twisted.server.net.framing import FrameConnection
 from paxos_twisted.server.net.handshake import LocalNode
 from paxos_twisted.server.net.turn import TurnScheduler
 from paxos_twisted.server.peers.manager import PeerManager
-from paxos_twisted.server.services.listener import Listener
+from paxos_twisted.server.subservices.listener import Listener
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.state_machine import StateMachine
 

@@ -20,12 +20,12 @@ from paxos_twisted.server.epoch.peer_fetcher import PeerFetcher, make_peer_clien
 from paxos_twisted.server.lifecycle import Lifecycle, NodeState
 from paxos_twisted.server.net.connections import ConnectionRegistry
 from paxos_twisted.server.net.turn import TurnScheduler
-from paxos_twisted.server.services import storage_service
-from paxos_twisted.server.services.monitor import MonitorService
-from paxos_twisted.server.services.network_services import ListenerService, PeerService
-from paxos_twisted.server.services.replica_service import ReplicaService
-from paxos_twisted.server.services.status import NodeStatusProvider
-from paxos_twisted.server.services.storage_service import StorageService
+from paxos_twisted.server.subservices import storage_service
+from paxos_twisted.server.subservices.monitor import MonitorService
+from paxos_twisted.server.subservices.network_services import ListenerService, PeerService
+from paxos_twisted.server.subservices.replica_service import ReplicaService
+from paxos_twisted.server.subservices.status import NodeStatusProvider
+from paxos_twisted.server.subservices.storage_service import StorageService
 from paxos_twisted.storage.directory import create
 from paxos_twisted.transport.transport import SocketFactory
 from tests.server.helpers import Pump

@@ -435,7 +435,7 @@ def test_options_do_not_install_a_reactor(workdir: Path) -> None:
         "import sys, paxos_twisted.server.options, paxos_twisted.server.web.http, paxos_twisted.observability.logs, "
     )
     program += (
-        "paxos_twisted.observability.metrics.catalog, paxos_twisted.server.services.systemd; "
+        "paxos_twisted.observability.metrics.catalog, paxos_twisted.server.subservices.systemd; "
         "print('twisted.internet.reactor' in sys.modules)"
     )
     assert run([sys.executable, "-c", program], workdir) == (0, "False\n", "")

@@ -22,7 +22,6 @@ from paxos_twisted.common.resolver import NameResolutionError
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Round, Slot
 from paxos_twisted.config.config import Config, parse
 from paxos_twisted.consensus.engine import DiskState
-from paxos_twisted.consensus.exported_state import make_initial_state
 from paxos_twisted.consensus.multipaxos.messages import Learn, Prepare
 from paxos_twisted.observability.recording.protocol_state import PaxosState, Phase1State
 from paxos_twisted.observability.recording.recording_segment import RecordingSegment, RecordingUpdate
@@ -38,6 +37,7 @@ from paxos_twisted.protocol.client import (
 from paxos_twisted.protocol.command import Command, MemberInfo
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import ClientWelcome, HandshakeRejected
+from paxos_twisted.replica.catch_up.exported_state import make_initial_state
 from paxos_twisted.server.memory import MIB
 from paxos_twisted.server.peers.faults import FaultError
 from paxos_twisted.server.peers.link import LinkPhase
@@ -450,7 +450,7 @@ def test_first_start_can_be_repeated_with_corrected_settings(cluster: InProcessC
 def test_memory_warning_waits_for_the_current_quota(cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The operator may have lowered the quota, which the node only learns by loading its state."""
     monkeypatch.setattr(
-        "paxos_twisted.server.services.monitor.find_memory_limit", lambda: MemoryLimit(1024 * MIB, "a cgroup")
+        "paxos_twisted.server.subservices.monitor.find_memory_limit", lambda: MemoryLimit(1024 * MIB, "a cgroup")
     )
     with capturedLogs() as events:
 

@@ -32,8 +32,8 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import ClientId, NodeId, Slot
 from paxos_twisted.config.config import load, make_config
 from paxos_twisted.consensus.engine import DecidedRun
-from paxos_twisted.consensus.exported_state import LogSegment
 from paxos_twisted.protocol.command import Command, Reconfiguration
+from paxos_twisted.replica.catch_up.exported_state import LogSegment
 from paxos_twisted.replica.catch_up.log_tail import LogTail
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.archive import ArchiveLogWriter, encode_segment, list_logs, open_latest_log, read_segments

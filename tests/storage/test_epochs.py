@@ -13,10 +13,10 @@ import pytest
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NO_SLOT, ClientId, NodeId, Slot
-from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.consensus.node_metadata import NodeMetadata, metadata_for_epoch
 from paxos_twisted.consensus.records import EpochTransitionRecord, PromiseRecord, SnapshotCompleteRecord
 from paxos_twisted.protocol.command import Command, MemberInfo, Reconfiguration
+from paxos_twisted.replica.catch_up.exported_state import InitialState
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.snapshot_format import compute_snapshot_digest
 from paxos_twisted.storage import database, directory

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.consensus.node_metadata import COPIED_FILE_ID, NodeMetadata
 from paxos_twisted.consensus.records import PromiseRecord
+from paxos_twisted.replica.catch_up.exported_state import InitialState
 from paxos_twisted.storage.directory import WAL_FILE, DirectoryLock, bootstrap, create
 from paxos_twisted.storage.errors import StoreLockedError, StoreMismatchError, StoreNotEmptyError
 from tests.storage.stores import CLUSTER, NODE, make_small_store

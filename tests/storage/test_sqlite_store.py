@@ -19,9 +19,9 @@ import pytest
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import BALLAST_BYTES, CHUNK_READS_MAX, DISK_FULL_BYTES, DISK_RESERVE_BYTES, LIMITS
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import AduRecord, PromiseRecord, Record, SnapshotChunkRecord, TruncationRecord
+from paxos_twisted.replica.catch_up.exported_state import InitialState
 from paxos_twisted.storage import database
 from paxos_twisted.storage.checksum import StoreHeader, encode_store_header
 from paxos_twisted.storage.directory import (

@@ -28,7 +28,7 @@ from paxos_twisted.server.net.connections import ConnectionRegistry
 from paxos_twisted.server.net.framing import FrameConnection
 from paxos_twisted.server.net.turn import TurnScheduler
 from paxos_twisted.server.peers.manager import PeerManager
-from paxos_twisted.server.services.listener import Listener
+from paxos_twisted.server.subservices.listener import Listener
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.transport.transport import SocketFactory
 from paxos_twisted.transport.write_through import WriteThroughProtocol

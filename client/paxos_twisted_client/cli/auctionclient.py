@@ -11,7 +11,8 @@ from paxos_twisted.config.option_aliases import CLIENT_ALIASES, OptionAlias, exp
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
 from paxos_twisted_client.cli.main import build_cli
 from paxos_twisted_client.limits import BENCH_CLIENTS_MAX
-lazy from paxos_twisted_client.cli import auction_commands, auction_screen
+lazy from paxos_twisted_client.cli.auction import commands as auction_commands
+lazy from paxos_twisted_client.cli.auction import screen as auction_screen
 
 AUCTION_CLI: Final = AuctionCli()
 

@@ -10,7 +10,8 @@ from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.config.option_aliases import CLIENT_ALIASES, OptionAlias, expand_aliases
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
 from paxos_twisted_client.cli.main import build_cli
-lazy from paxos_twisted_client.cli import chat_commands, chat_screen
+lazy from paxos_twisted_client.cli.chat import commands as chat_commands
+lazy from paxos_twisted_client.cli.chat import screen as chat_screen
 
 CHAT_CLI: Final = ChatCli()
 

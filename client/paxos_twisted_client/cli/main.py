@@ -24,10 +24,12 @@ lazy from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCom
 lazy from paxos_twisted.apps.registry import APPLICATIONS
 lazy from paxos_twisted.apps.reserved import ISOLATING_APPS
 lazy from paxos_twisted.common import text_input
-lazy from paxos_twisted_client.cli import bench_command, manual_mode, pools, single_command
+lazy from paxos_twisted_client.cli import pools, single_command
 lazy from paxos_twisted_client.cli.arguments import DataCommand, list_value_options
+lazy from paxos_twisted_client.cli.benchmark import command as bench_command
 lazy from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
 lazy from paxos_twisted_client.cli.command_parser import CommandBuilder
+lazy from paxos_twisted_client.cli.manual import mode as manual_mode
 lazy from paxos_twisted_client.core import codec
 lazy from paxos_twisted_client.node_selection import (
     FIRST,

@@ -7,7 +7,7 @@ from paxos_twisted.apps.cli_option import ApplicationType
 from paxos_twisted.common.stdio import standard_streams
 lazy from paxos_twisted.apps.cli import load_app_cli
 lazy from paxos_twisted.apps.registry import APPLICATIONS
-lazy from paxos_twisted_client.cli.lock_command import lock_command
+lazy from paxos_twisted_client.cli.lock.command import lock_command
 lazy from paxos_twisted_client.cli.main import build_cli
 
 

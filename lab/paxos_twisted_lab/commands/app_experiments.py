@@ -25,7 +25,7 @@ from paxos_twisted_lab.commands.runner import (
     run_and_exit,
     run_experiment,
 )
-from paxos_twisted_lab.experiment import Experiment, Reporter
+from paxos_twisted_lab.experiments.scripting import Experiment, Reporter
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.load_factor import load_factor
 from paxos_twisted_lab.report.model import Report

@@ -19,7 +19,6 @@ from paxos_twisted.common.output_file import OutputFile, OutputFileType
 from paxos_twisted.common.text_input import FileError
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted_lab import faults
 from paxos_twisted_lab.commands.reporters import WIDTH, ProgressReporter
 from paxos_twisted_lab.commands.runner import (
     backend_option,
@@ -28,12 +27,13 @@ from paxos_twisted_lab.commands.runner import (
     make_step_reporter,
     run_and_exit,
 )
-from paxos_twisted_lab.experiment import Experiment
 from paxos_twisted_lab.experiments.demo import demo as demo_script
 from paxos_twisted_lab.experiments.failover import FAILOVER_FAULTS
 from paxos_twisted_lab.experiments.failover import failover as failover_script
+from paxos_twisted_lab.experiments.scripting import Experiment
+from paxos_twisted_lab.harness import faults
 from paxos_twisted_lab.report.console_svg import render_svg
-from paxos_twisted_lab.script import read_script
+from paxos_twisted_lab.user_code.script import read_script
 lazy from paxos_twisted_lab.experiments import epaxos_examples as examples
 lazy from paxos_twisted_lab.experiments import soak as soaks
 

@@ -47,7 +47,7 @@ lazy from paxos_twisted_lab.local.cluster import (
 lazy from paxos_twisted_lab.local.ports import are_free
 lazy from paxos_twisted_lab.roles.handler_checks import check_handlers
 lazy from paxos_twisted_lab.roles.loader import RoleError
-lazy from paxos_twisted_lab.script import read_script
+lazy from paxos_twisted_lab.user_code.script import read_script
 
 REFRESH_INTERVAL_S: Final = 0.25
 

@@ -19,9 +19,9 @@ from paxos_twisted.admin.admin_client import NodeEvent
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS, CheckResult, Statuses
 from paxos_twisted.cli.tables import VERDICT_STYLES, format_elapsed, render_checks, render_cluster_status
 from paxos_twisted.observability.traces.trace_templates import describe_event
-from paxos_twisted_client.cli.latency_table import LatencyTable
-from paxos_twisted_lab import faults
-from paxos_twisted_lab.experiment import Experiment, Reporter
+from paxos_twisted_client.cli.benchmark.latency_table import LatencyTable
+from paxos_twisted_lab.experiments.scripting import Experiment, Reporter
+from paxos_twisted_lab.harness import faults
 from paxos_twisted_lab.report.model import FaultImpact, ScenarioResult, format_verdict
 from paxos_twisted_lab.report.tables import LATENCY_KEYS, LATENCY_NOTE, TextTable, make_outage_table, make_phase_table
 from paxos_twisted_lab.report.timeline import BLOCKS, Timeline, find_first_reply_ms, make_timeline, render_bars

@@ -18,16 +18,17 @@ from paxos_twisted.common.console import make_console
 from paxos_twisted.common.output_file import NamedPath
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED
 from paxos_twisted.common.user_path import UserPath
-from paxos_twisted_lab.backend import Backend
 from paxos_twisted_lab.commands.command_line import f_option
 from paxos_twisted_lab.commands.reporters import StepReporter, render_summary
-from paxos_twisted_lab.experiment import Experiment, Reporter, run_script
+from paxos_twisted_lab.experiments.scripting import Experiment, Reporter, run_script
+from paxos_twisted_lab.harness.backend import Backend
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.report.files import write_report
 from paxos_twisted_lab.report.html_report import explain_missing_plots
 from paxos_twisted_lab.report.model import Report
 from paxos_twisted_lab.simulator.checks.invariants import InvariantError
-lazy from paxos_twisted_lab import live_backend, local_backend
+lazy from paxos_twisted_lab.local import backend as local_backend
+lazy from paxos_twisted_lab.local import live_backend
 lazy from paxos_twisted_lab.machines import backend as remote
 lazy from paxos_twisted_lab.simulator.world import backend as simulated
 

@@ -10,8 +10,8 @@ lazy from twisted.internet import error as twisted_errors
 
 from paxos_twisted.common.clock import monotonic_reactor
 from paxos_twisted.common.user_path import UserPath
-from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.commands.command_line import directory_option
+from paxos_twisted_lab.harness.backend import ClusterError
 lazy from paxos_twisted.transport import errors as network_errors
 lazy from paxos_twisted_lab.webui import bank, cluster, gallery, lessons, play, server, simulation
 

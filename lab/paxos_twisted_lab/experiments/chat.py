@@ -13,8 +13,8 @@ from paxos_twisted.apps.chat.operations import Post
 from paxos_twisted.apps.generator import WorkloadProfile
 from paxos_twisted.common.types import Slot
 from paxos_twisted.observability.applied_log import read_applied
-from paxos_twisted_lab.experiment import STATUS_POLL_INTERVAL_S, Experiment
-from paxos_twisted_lab.load import ClientLink
+from paxos_twisted_lab.experiments.scripting import STATUS_POLL_INTERVAL_S, Experiment
+from paxos_twisted_lab.harness.load import ClientLink
 from paxos_twisted_lab.local.cluster import LocalCluster
 
 STALL_TIME_S: Final = 1.0

@@ -4,11 +4,11 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from paxos_twisted.consensus.settings import Settings
-from paxos_twisted_lab.backend import RemoteClientRunner, UnsupportedFaultError
-from paxos_twisted_lab.checkers import check_all_completed, check_chosen_once, check_one_slot_each
-from paxos_twisted_lab.experiment import Experiment
-from paxos_twisted_lab.load import RELIABLE_LINK, ClientLink
-from paxos_twisted_lab.outage_limits import (
+from paxos_twisted_lab.experiments.checkers import check_all_completed, check_chosen_once, check_one_slot_each
+from paxos_twisted_lab.experiments.scripting import Experiment
+from paxos_twisted_lab.harness.backend import RemoteClientRunner, UnsupportedFaultError
+from paxos_twisted_lab.harness.load import RELIABLE_LINK, ClientLink
+from paxos_twisted_lab.harness.outage_limits import (
     OutageLimit,
     crash_limit,
     full_disk_limit,

@@ -1,6 +1,6 @@
 """The demo experiment: a bank that survives a leader crash."""
 
-from paxos_twisted_lab.experiment import Experiment
+from paxos_twisted_lab.experiments.scripting import Experiment
 
 
 async def demo(experiment: Experiment, clients: int = 3, requests: int = 500, kill_at: int = 750) -> None:

@@ -24,8 +24,8 @@ from paxos_twisted_client.adapters.twisted import close_pool, make_reactor_io, s
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import OK, Request
 from paxos_twisted_client.core.timeouts import Timeouts
-from paxos_twisted_lab.experiment import Experiment
-from paxos_twisted_lab.faults import MESSAGE_FAULT, Fault
+from paxos_twisted_lab.experiments.scripting import Experiment
+from paxos_twisted_lab.harness.faults import MESSAGE_FAULT, Fault
 
 NODES: Final = 5
 PAUSE_MS: Final = 2000

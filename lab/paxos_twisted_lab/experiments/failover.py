@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from paxos_twisted_lab.experiment import Experiment
+from paxos_twisted_lab.experiments.scripting import Experiment
 
 FAILOVER_FAULTS: Final = {
     "kill": "kill-leader",

@@ -4,11 +4,11 @@ from collections.abc import Sequence
 from itertools import count
 from typing import Final
 
-from paxos_twisted_lab.backend import ClusterError
-from paxos_twisted_lab.experiment import Experiment
-from paxos_twisted_lab.faults import Fault, get_fault_spec
+from paxos_twisted_lab.experiments.scripting import Experiment
+from paxos_twisted_lab.harness.backend import ClusterError
+from paxos_twisted_lab.harness.faults import Fault, get_fault_spec
+from paxos_twisted_lab.local.backend import LocalBackend
 from paxos_twisted_lab.local.overlapping_faults import OverlapScheduler
-from paxos_twisted_lab.local_backend import LocalBackend
 
 CONFIG: Final = "snapshot_interval_slots: 1000\n"
 """Configuration with frequent snapshots, so that faults also exercise compaction and state transfer."""

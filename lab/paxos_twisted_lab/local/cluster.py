@@ -41,7 +41,7 @@ from paxos_twisted.security.identity import CERT_DIR_NAME as CERTS
 from paxos_twisted.storage.directory import bootstrap
 from paxos_twisted.storage.directory import create as create_data_directory
 from paxos_twisted.storage.errors import StoreError
-from paxos_twisted_lab.backend import ClusterError
+from paxos_twisted_lab.harness.backend import ClusterError
 from paxos_twisted_lab.local.load_factor import load_factor
 from paxos_twisted_lab.local.ports import allocate_ports, are_free
 from paxos_twisted_lab.local.processes import EXITED, PAUSED, RUNNING, Process, identify, spawn

@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from paxos_twisted.common.text_input import FileError
-from paxos_twisted_lab.faults import CLOCK_SKEW, DISK_FULL
-from paxos_twisted_lab.next_version import emulate_future_version
+from paxos_twisted_lab.harness.faults import CLOCK_SKEW, DISK_FULL
+from paxos_twisted_lab.local.next_version import emulate_future_version
 from paxos_twisted_lab.roles.adapters import install
 from paxos_twisted_lab.roles.loader import RoleError, load_roles
-from paxos_twisted_lab.script import read_script
+from paxos_twisted_lab.user_code.script import read_script
 
 CLOCK_SKEW_S: Final = 3600
 

@@ -20,7 +20,7 @@ from paxos_twisted.common.types import NodeId, Role
 from paxos_twisted.config.config import Config, ConfigError, load, parse
 from paxos_twisted.config.render import HTTP_PORT_OFFSET, format_node
 from paxos_twisted.storage import directory as data_directory
-from paxos_twisted_lab.backend import ClusterError
+from paxos_twisted_lab.harness.backend import ClusterError
 from paxos_twisted_lab.local.cluster import EXITED, LocalCluster
 from paxos_twisted_lab.local.maintenance import reconfigure
 from paxos_twisted_lab.local.ports import allocate_ports, are_free

@@ -16,7 +16,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, load
 from paxos_twisted.config.yaml_loader import parse_yaml
 from paxos_twisted.storage.directory import create
-from paxos_twisted_lab.backend import ClusterError
+from paxos_twisted_lab.harness.backend import ClusterError
 from paxos_twisted_lab.local.cluster import EXITED, LocalCluster
 from paxos_twisted_lab.local.load_factor import load_factor
 from paxos_twisted_lab.local.processes import make_python_command
@@ -32,7 +32,7 @@ def paxosctl(config: Path, *args: object, versions_ahead: int = 0) -> str:
         ClusterError: The command failed or timed out.
     """
     preamble = (
-        f"from paxos_twisted_lab import next_version; next_version.emulate_future_version({versions_ahead}); "
+        f"from paxos_twisted_lab.local import next_version; next_version.emulate_future_version({versions_ahead}); "
         if versions_ahead
         else ""
     )

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from paxos_twisted.admin.consistency_check import CheckResult, Verdict
 from paxos_twisted.common.types import NodeId
-from paxos_twisted_lab.faults import CLOCK_SKEW, DISK_FULL, KILL, PARTITION, PAUSE, STOP, Fault
+from paxos_twisted_lab.harness.faults import CLOCK_SKEW, DISK_FULL, KILL, PARTITION, PAUSE, STOP, Fault
 
 WEIGHTS: Final = {KILL: 5, STOP: 1, PAUSE: 2, PARTITION: 2, DISK_FULL: 2, CLOCK_SKEW: 1}
 """Selection weights by fault kind.

@@ -26,12 +26,12 @@ from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS, CheckResult, 
 from paxos_twisted.apps.registry import find_application
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED
-from paxos_twisted_lab import faults
-from paxos_twisted_lab.backend import ClusterError
-from paxos_twisted_lab.experiment import Experiment, run_script
 from paxos_twisted_lab.experiments.crash_tests import SCENARIOS, ScenarioSpec, format_title, run_crash_test
-from paxos_twisted_lab.faults import MESSAGE_FAULT, Fault
-from paxos_twisted_lab.live_backend import ExperimentInterruptedError
+from paxos_twisted_lab.experiments.scripting import Experiment, run_script
+from paxos_twisted_lab.harness import faults
+from paxos_twisted_lab.harness.backend import ClusterError
+from paxos_twisted_lab.harness.faults import MESSAGE_FAULT, Fault
+from paxos_twisted_lab.local.live_backend import ExperimentInterruptedError
 from paxos_twisted_lab.machines.backend import RemoteBackend
 from paxos_twisted_lab.machines.metrics import ResultMetrics, make_key
 from paxos_twisted_lab.machines.publisher import SCRAPE_INTERVAL_S, MetricsPublisher, RelayClient

@@ -38,7 +38,7 @@ import psutil
 from paxos_twisted.common.ownership import check_protected
 from paxos_twisted.config.config import ConfigError, load
 from paxos_twisted.storage.directory import BALLAST_FILE
-from paxos_twisted_lab.host_load import read_boot_ns, sample_host
+from paxos_twisted_lab.harness.host_load import read_boot_ns, sample_host
 from paxos_twisted_lab.machines.channel import accept_controllers, read_requests, send_reply
 
 DATA_MB_MAX: Final = 4096
@@ -78,7 +78,7 @@ class HostConfig(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class FaultOptions(msgspec.Struct):
-    """The options of `paxos_twisted_lab.faults.Fault` that concern the agent. Others are ignored."""
+    """The options of `paxos_twisted_lab.harness.faults.Fault` that concern the agent. Others are ignored."""
 
     ports: frozenset[int] = frozenset()
     direction: Literal["both", "in", "out"] = "both"
@@ -87,7 +87,7 @@ class FaultOptions(msgspec.Struct):
 
 
 class InjectRequest(msgspec.Struct):
-    """A request to inject a fault. `paxos_twisted_lab.faults` defines the kinds."""
+    """A request to inject a fault. `paxos_twisted_lab.harness.faults` defines the kinds."""
 
     kind: Literal["kill", "pause", "stop", "disk-full", "partition", "packet-loss", "bandwidth-limit"]
     options: FaultOptions

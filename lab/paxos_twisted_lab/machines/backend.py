@@ -26,8 +26,8 @@ from paxos_twisted.common.address import Address
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, load
-from paxos_twisted_lab.backend import ClusterError, RemoteHistory, UnsupportedFaultError
-from paxos_twisted_lab.faults import (
+from paxos_twisted_lab.harness.backend import ClusterError, RemoteHistory, UnsupportedFaultError
+from paxos_twisted_lab.harness.faults import (
     BANDWIDTH_LIMIT,
     DISK_FULL,
     LEADER_TRANSFER,
@@ -39,8 +39,8 @@ from paxos_twisted_lab.faults import (
     Fault,
     InjectedFault,
 )
-from paxos_twisted_lab.host_load import HostSample, describe_placement, sample_host
-from paxos_twisted_lab.live_backend import LiveBackend
+from paxos_twisted_lab.harness.host_load import HostSample, describe_placement, sample_host
+from paxos_twisted_lab.local.live_backend import LiveBackend
 from paxos_twisted_lab.local.ports import allocate_ports
 from paxos_twisted_lab.machines.channel import READY, Session
 
@@ -89,7 +89,7 @@ class AgentConfig(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class RemoteBackend(LiveBackend):
-    """A `paxos_twisted_lab.backend.Backend` for remote hosts. As a context manager, it heals the hosts on exit."""
+    """A `Backend` for remote hosts. As a context manager, it heals the hosts on exit."""
 
     def __init__(self, work_dir: Path, directory: Path) -> None:
         """Connect to the nodes and their agents.

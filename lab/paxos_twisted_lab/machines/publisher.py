@@ -10,9 +10,9 @@ from twisted.internet.threads import deferToThread
 
 from paxos_twisted.apps.cli import load_app_cli
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted_client.cli.metrics import BenchMetrics
-from paxos_twisted_lab.experiment import Experiment, Reporter
-from paxos_twisted_lab.load import Load
+from paxos_twisted_client.cli.benchmark.metrics import BenchMetrics
+from paxos_twisted_lab.experiments.scripting import Experiment, Reporter
+from paxos_twisted_lab.harness.load import Load
 from paxos_twisted_lab.machines.backend import Service
 from paxos_twisted_lab.machines.channel import Session
 from paxos_twisted_lab.machines.metrics import FAULT_ACTIVE, RUNNING, Key, ProgressMetrics, ResultMetrics

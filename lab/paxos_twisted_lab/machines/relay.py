@@ -22,7 +22,7 @@ from twisted.web.resource import Resource
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.transport.errors import describe_network_error
-from paxos_twisted_client.cli.metrics_exporter import make_metrics_factory
+from paxos_twisted_client.cli.benchmark.metrics_exporter import make_metrics_factory
 from paxos_twisted_lab.machines.channel import accept_controllers, read_requests, send_reply
 
 

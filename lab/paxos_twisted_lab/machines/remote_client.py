@@ -18,10 +18,10 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.history import write_history
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.config import config
-from paxos_twisted_client.cli.metrics import BenchMetrics
-from paxos_twisted_lab.backend import Backend
-from paxos_twisted_lab.live_backend import LiveBackend
-from paxos_twisted_lab.load import Load
+from paxos_twisted_client.cli.benchmark.metrics import BenchMetrics
+from paxos_twisted_lab.harness.backend import Backend
+from paxos_twisted_lab.harness.load import Load
+from paxos_twisted_lab.local.live_backend import LiveBackend
 
 KEY_COUNT = 100
 POLL_INTERVAL_S = 0.005

@@ -14,7 +14,7 @@ from paxos_twisted.checker.failover import model
 from paxos_twisted.checker.failover.breakdown import FailoverBreakdown, NoFailoverError, split_outage
 from paxos_twisted.checker.failover.loaders import ClientTimeline, merge_events
 from paxos_twisted.checker.failover.model import ClientOutage, Event, OutageContext
-from paxos_twisted_lab.faults import InjectedFault
+from paxos_twisted_lab.harness.faults import InjectedFault
 from paxos_twisted_lab.report.model import (
     DOWN,
     PAUSED,

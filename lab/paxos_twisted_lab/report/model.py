@@ -15,8 +15,8 @@ from paxos_twisted.admin.consistency_check import (
 )
 from paxos_twisted.checker.failover import breakdown
 from paxos_twisted.checker.failover.breakdown import FailoverBreakdown
-from paxos_twisted_lab.faults import InjectedFault
-from paxos_twisted_lab.host_load import HostLoad
+from paxos_twisted_lab.harness.faults import InjectedFault
+from paxos_twisted_lab.harness.host_load import HostLoad
 from paxos_twisted_lab.report.figures import FailoverFigures, OutageFigures, Spread
 
 OK, VIOLATION, UNKNOWN, OVER_LIMIT, SKIPPED = Verdict

@@ -3,7 +3,7 @@
 from typing import Final, NamedTuple
 
 from paxos_twisted.checker.failover.breakdown import PHASE_LABELS
-from paxos_twisted_client.cli.latency_table import COLUMNS as LATENCY_COLUMNS
+from paxos_twisted_client.cli.benchmark.latency_table import COLUMNS as LATENCY_COLUMNS
 from paxos_twisted_lab.report.figures import FailoverFigures, Spread
 from paxos_twisted_lab.report.model import ScenarioResult
 

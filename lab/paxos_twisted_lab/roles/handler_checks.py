@@ -12,7 +12,6 @@ from typing import Any, Final, NamedTuple
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Round, Slot
 from paxos_twisted.consensus.multipaxos import NOOP, Accept, Acceptor, Learn, Learner, Prepare, Promise, Proposer, Vote
-from paxos_twisted_lab.isolation import Worker, WorkerError
 from paxos_twisted_lab.roles.conventions import find_convention
 from paxos_twisted_lab.roles.loader import (
     HANDLERS,
@@ -25,7 +24,8 @@ from paxos_twisted_lab.roles.loader import (
     load_roles,
     redirect_output,
 )
-from paxos_twisted_lab.script import Script, make_excerpt
+from paxos_twisted_lab.user_code.isolation import Worker, WorkerError
+from paxos_twisted_lab.user_code.script import Script, make_excerpt
 
 RANDOM_CASES: Final = 200
 PRINTED_LINES_MAX: Final = 20

@@ -24,7 +24,7 @@ from paxos_twisted.consensus.multipaxos import (
     Vote,
 )
 from paxos_twisted.protocol.command import split_run
-from paxos_twisted_lab.script import Script, make_excerpt
+from paxos_twisted_lab.user_code.script import Script, make_excerpt
 
 HANDLERS: Final[dict[type, tuple[str, ...]]] = {
     Acceptor: ("handle_prepare", "handle_accept"),

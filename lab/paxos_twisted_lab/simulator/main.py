@@ -27,14 +27,15 @@ lazy from paxos_twisted.apps.cli_option import application_option
 lazy from paxos_twisted.common.console import make_console
 lazy from paxos_twisted.observability.recording.page import render_player
 lazy from paxos_twisted.observability.traces.trace_types import TraceLine
-lazy from paxos_twisted_lab.isolation import Worker, WorkerError
 lazy from paxos_twisted_lab.roles.handler_checks import check_handlers
 lazy from paxos_twisted_lab.roles.loader import HANDLERS, MEMORY_BYTES_MAX, RoleError, load_roles
-lazy from paxos_twisted_lab.script import Script, read_script
-lazy from paxos_twisted_lab.simulator import mutants, mutation, scenario, scenarios, swarm
+lazy from paxos_twisted_lab.simulator import mutants, mutation, scenario, swarm
+lazy from paxos_twisted_lab.simulator import scenario_catalog as scenarios
 lazy from paxos_twisted_lab.simulator.counterexamples import counterexample as counterexamples
 lazy from paxos_twisted_lab.simulator.counterexamples import custom_roles, gallery
 lazy from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions, Trace
+lazy from paxos_twisted_lab.user_code.isolation import Worker, WorkerError
+lazy from paxos_twisted_lab.user_code.script import Script, read_script
 
 EXIT_VIOLATION = 3
 """The exit code for an invariant violation or an undetected or broken mutant."""

@@ -19,7 +19,7 @@ from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.checks.invariants import Violation
 from paxos_twisted_lab.simulator.faults.nemesis import FaultMix
 from paxos_twisted_lab.simulator.scenario import run_scenario
-from paxos_twisted_lab.simulator.scenarios import SCENARIOS
+from paxos_twisted_lab.simulator.scenario_catalog import SCENARIOS
 from paxos_twisted_lab.simulator.setup.reduced_limits import REDUCED_LIMITS, limit_turns, make_reduced_limits
 from paxos_twisted_lab.simulator.swarm import SMALL_FRAMES, RunPlan, RunResult, SimConfig, generate_lan_plan, run_seed
 from paxos_twisted_lab.simulator.tracing.trace import Trace

@@ -1,4 +1,4 @@
-"""The registry and runner for the scripted scenarios in `paxos_twisted_lab.simulator.scenarios`."""
+"""The registry and runner for the scripted scenarios in `paxos_twisted_lab.simulator.scenario_catalog`."""
 
 import traceback
 from collections.abc import Callable

@@ -15,7 +15,7 @@ from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.common.types import NO_SLOT
 from paxos_twisted.config.config import Config
 from paxos_twisted_client.exceptions import PaxosError, UnavailableError
-from paxos_twisted_lab.backend import ClusterError
+from paxos_twisted_lab.harness.backend import ClusterError
 from paxos_twisted_lab.webui.bank_connection import BankConnection
 from paxos_twisted_lab.webui.cluster import open_cluster
 

@@ -25,10 +25,10 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import ConfigError
 from paxos_twisted.config.discovery import LOCAL_DIRECTORY
 from paxos_twisted.observability.recording.page import Recording
-from paxos_twisted_lab.backend import ClusterError
-from paxos_twisted_lab.faults import KILL, PAUSE, Fault
+from paxos_twisted_lab.harness.backend import ClusterError
+from paxos_twisted_lab.harness.faults import KILL, PAUSE, Fault
+from paxos_twisted_lab.local.backend import LocalBackend
 from paxos_twisted_lab.local.cluster import EXITED, PAUSED, RUNNING, LocalCluster
-from paxos_twisted_lab.local_backend import LocalBackend
 from paxos_twisted_lab.webui.server import Send, ViewSession
 
 RESTART: Final = "restart"

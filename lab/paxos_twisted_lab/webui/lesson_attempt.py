@@ -12,7 +12,7 @@ from typing import Final
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.observability.recording.page import ProcessState, Recording
 from paxos_twisted_lab.simulator.mutants import MUTANTS
-from paxos_twisted_lab.webui.game import Game
+from paxos_twisted_lab.webui.interactive_game import Game
 from paxos_twisted_lab.webui.lesson_schema import CLUSTER_ACTIONS, RECOVERY_ACTIONS, Lesson, TaskGoal
 
 SHOW_ME: Final = "show me"

@@ -9,7 +9,7 @@ from paxos_twisted.observability.traces.trace_templates import MESSAGE_TEMPLATES
 from paxos_twisted.observability.traces.trace_types import Transition
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.webui.field_errors import FieldError, suggest
-from paxos_twisted_lab.webui.game import GameConfig
+from paxos_twisted_lab.webui.interactive_game import GameConfig
 
 CLUSTER_ACTIONS: Final = ("request all", "request independent", "request interfering", "wait", "admit")
 """The actions that do not apply to a particular node."""

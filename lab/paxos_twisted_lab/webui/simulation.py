@@ -9,7 +9,7 @@ from operator import ne
 from typing import Any, Final
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted_lab.webui.game import Game, GameConfig
+from paxos_twisted_lab.webui.interactive_game import Game, GameConfig
 from paxos_twisted_lab.webui.server import Send, ViewSession
 
 CLIENTS: Final = 2

@@ -6,12 +6,13 @@ Each description is a verb phrase whose implied subject is the sending or observ
 from collections.abc import Callable
 from typing import Any, Final, Protocol, get_args
 
-from paxos_twisted.consensus import read_index, state_transfer
+from paxos_twisted.consensus import read_index
 from paxos_twisted.consensus.epaxos import messages as epaxos
 from paxos_twisted.consensus.multipaxos import messages as paxos
 from paxos_twisted.consensus.node_metadata import JoinHandshake
 from paxos_twisted.consensus.primary_backup import messages as backup
 from paxos_twisted.protocol import forwarding
+from paxos_twisted.replica.catch_up import state_transfer
 
 UNRECORDED_MESSAGES: Final = (
     state_transfer.ProgressReport,

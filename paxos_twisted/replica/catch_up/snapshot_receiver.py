@@ -15,7 +15,9 @@ from functools import partial
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.records import SnapshotChunkRecord, SnapshotCompleteRecord
 from paxos_twisted.consensus.settings import TICK_MS
-from paxos_twisted.consensus.state_transfer import (
+from paxos_twisted.replica.catch_up.catch_up_throttle import TRANSFER_WINDOW_MS
+from paxos_twisted.replica.catch_up.snapshot_store import SnapshotStore
+from paxos_twisted.replica.catch_up.state_transfer import (
     FAILED_SOURCE_BACKOFF_MS,
     SnapshotData,
     SnapshotDownload,
@@ -23,8 +25,6 @@ from paxos_twisted.consensus.state_transfer import (
     SnapshotRequest,
     SnapshotUnavailable,
 )
-from paxos_twisted.replica.catch_up.catch_up_throttle import TRANSFER_WINDOW_MS
-from paxos_twisted.replica.catch_up.snapshot_store import SnapshotStore
 from paxos_twisted.replica.config import RecoveredState
 from paxos_twisted.replica.durability.write_barrier import WriteBarrier
 from paxos_twisted.replica.interfaces import Network

@@ -5,13 +5,13 @@ from functools import partial
 from paxos_twisted.common.limits import CHUNK_READS_MAX
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
-from paxos_twisted.consensus.state_transfer import (
+from paxos_twisted.replica.catch_up.snapshot_store import SnapshotStore
+from paxos_twisted.replica.catch_up.state_transfer import (
     SnapshotData,
     SnapshotOffer,
     SnapshotRequest,
     SnapshotUnavailable,
 )
-from paxos_twisted.replica.catch_up.snapshot_store import SnapshotStore
 from paxos_twisted.replica.interfaces import Disk, Network
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.snapshot_format import SnapshotBuilder

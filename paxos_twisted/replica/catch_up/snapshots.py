@@ -1,24 +1,24 @@
 """The coordination of a node's snapshots: taking them, sending them and installing those of peers.
 
-The messages are defined in `paxos_twisted.consensus.state_transfer`.
+The messages are defined in `paxos_twisted.replica.catch_up.state_transfer`.
 """
 
 from collections.abc import Callable
 
 from paxos_twisted.common.types import NO_SLOT, Slot
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
-from paxos_twisted.consensus.state_transfer import (
-    SnapshotData,
-    SnapshotMessage,
-    SnapshotOffer,
-    SnapshotRequest,
-)
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.catch_up.log_tail import LogTail
 from paxos_twisted.replica.catch_up.snapshot_receiver import SnapshotReceiver
 from paxos_twisted.replica.catch_up.snapshot_sender import SnapshotSender
 from paxos_twisted.replica.catch_up.snapshot_store import SnapshotStore
 from paxos_twisted.replica.catch_up.snapshot_writer import SnapshotWriter
+from paxos_twisted.replica.catch_up.state_transfer import (
+    SnapshotData,
+    SnapshotMessage,
+    SnapshotOffer,
+    SnapshotRequest,
+)
 from paxos_twisted.replica.config import RecoveredState
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.snapshot_format import SnapshotBuilder

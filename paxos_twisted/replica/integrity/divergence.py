@@ -14,8 +14,8 @@ from collections.abc import Callable
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.engine import PartialOrderEngine
-from paxos_twisted.consensus.state_transfer import ProgressReport
 from paxos_twisted.replica.apply_queue import ApplyQueue
+from paxos_twisted.replica.catch_up.state_transfer import ProgressReport
 from paxos_twisted.replica.config import ReplicaConfig
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.snapshot_format import SnapshotBuilder

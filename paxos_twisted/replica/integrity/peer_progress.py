@@ -5,7 +5,7 @@ from collections.abc import Callable, Set
 from paxos_twisted.common.limits import DISK_RESERVE_BYTES
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import LinkState
-from paxos_twisted.consensus.state_transfer import ProgressReport
+from paxos_twisted.replica.catch_up.state_transfer import ProgressReport
 from paxos_twisted.replica.clocks.cluster_clock import ClusterClock
 from paxos_twisted.replica.config import ReplicaConfig
 from paxos_twisted.replica.integrity.divergence import DivergenceDetector

@@ -13,9 +13,9 @@ from paxos_twisted.common.format_version import LATEST_FORMAT, OLDEST_FORMAT, de
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.consensus.engine import DecidedRun
-from paxos_twisted.consensus.exported_state import LogSegment
 from paxos_twisted.consensus.node_metadata import LearnerStatus
 from paxos_twisted.consensus.records import SnapshotChunkRecord, SnapshotCompleteRecord
+from paxos_twisted.replica.catch_up.exported_state import LogSegment
 from paxos_twisted.replica.catch_up.log_tail import RUN_OVERHEAD_BYTES, LogPosition
 from paxos_twisted.replica.membership.peer_requests import (
     Compute,

@@ -17,7 +17,6 @@ import msgspec
 
 from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId
-from paxos_twisted.consensus.exported_state import UNKNOWN_TIME_MS, InitialState, LogSegment, stream_initial_state
 from paxos_twisted.consensus.node_metadata import (
     LearnerStatus,
     NodeMetadata,
@@ -27,6 +26,12 @@ from paxos_twisted.consensus.node_metadata import (
 )
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration
+from paxos_twisted.replica.catch_up.exported_state import (
+    UNKNOWN_TIME_MS,
+    InitialState,
+    LogSegment,
+    stream_initial_state,
+)
 from paxos_twisted.replica.catch_up.log_tail import ClosedLog, LogPosition, LogTail, TailPage
 from paxos_twisted.replica.catch_up.snapshots import TRANSITION_PREPARATION_TTL_MS
 from paxos_twisted.replica.driver import Driver

@@ -16,12 +16,12 @@ from paxos_twisted.consensus.engine import Engine, LinkState
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.read_index import ReadIndexMessage
 from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted.consensus.state_transfer import TransferMessage
 from paxos_twisted.observability.applied_log import Commands, SlotObserver
 from paxos_twisted.observability.events import DurationRecorder, EventReporter
 from paxos_twisted.observability.metrics.catalog import Metrics
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.protocol.forwarding import ForwardingMessage
+from paxos_twisted.replica.catch_up.state_transfer import TransferMessage
 from paxos_twisted.replica.clocks.cluster_clock import ClusterClock
 from paxos_twisted.replica.clocks.proposer_time import ProposerTimeSource
 from paxos_twisted.replica.config import ReplicaConfig

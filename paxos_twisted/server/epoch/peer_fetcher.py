@@ -13,8 +13,8 @@ from paxos_twisted.common.limits import ADMIN_TIMEOUT_S
 from paxos_twisted.common.portability import release_free_memory
 from paxos_twisted.common.types import NO_NODE, NodeId, Role, StateStatus
 from paxos_twisted.config.config import ClusterSettings, Config, describe_mismatch
-from paxos_twisted.consensus.exported_state import LogSegment
 from paxos_twisted.consensus.registry import ENGINES
+from paxos_twisted.replica.catch_up.exported_state import LogSegment
 from paxos_twisted.replica.membership.peer_requests import (
     Compute,
     EpochInfo,

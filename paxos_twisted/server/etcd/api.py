@@ -22,17 +22,17 @@ from paxos_twisted.server.epoch.assemble import NodeComponents
 from paxos_twisted.server.etcd import failures, pb
 from paxos_twisted.server.etcd.authentication import CallAuthenticator
 from paxos_twisted.server.etcd.calls import Call, Caller, StreamHandler
-from paxos_twisted.server.etcd.cluster_info import describe_status, list_alarms, list_members
 from paxos_twisted.server.etcd.conversion import ResponseFactory, parse_request
-from paxos_twisted.server.etcd.elections import ObserveStream, parse_election_request, send_election_result
 from paxos_twisted.server.etcd.freshness import FreshnessMonitor
-from paxos_twisted.server.etcd.health import HealthStream, check_health
-from paxos_twisted.server.etcd.keep_alive import KeepAliveStream
-from paxos_twisted.server.etcd.locks import LOCK_MEMORY_BYTES_MAX, LockRequest
-from paxos_twisted.server.etcd.paced_results import PacedResult
-from paxos_twisted.server.etcd.range_reader import RangeReader
+from paxos_twisted.server.etcd.handlers.cluster_info import describe_status, list_alarms, list_members
+from paxos_twisted.server.etcd.handlers.elections import ObserveStream, parse_election_request, send_election_result
+from paxos_twisted.server.etcd.handlers.health import HealthStream, check_health
+from paxos_twisted.server.etcd.handlers.keep_alive import KeepAliveStream
+from paxos_twisted.server.etcd.handlers.locks import LOCK_MEMORY_BYTES_MAX, LockRequest
+from paxos_twisted.server.etcd.handlers.watch_stream import WatchStream
+from paxos_twisted.server.etcd.responses.paced_results import PacedResult
+from paxos_twisted.server.etcd.responses.range_reader import RangeReader
 from paxos_twisted.server.etcd.submission import SERIALIZABLE, Route, Submitter
-from paxos_twisted.server.etcd.watch_stream import WatchStream
 from paxos_twisted.server.etcd.watches.native import NativeWatches
 
 RECHECK_INTERVAL_S: Final = 1.0

@@ -13,7 +13,7 @@ from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.etcd import failures
 from paxos_twisted.server.etcd.calls import Call
-from paxos_twisted.server.etcd.connection import EtcdConnection
+from paxos_twisted.server.etcd.transports.connection import EtcdConnection
 
 REVOCATION_GRACE_S: Final = 5.0
 """Time for which a revoked connection drains, so that its client receives the results of earlier writes."""

@@ -24,11 +24,11 @@ from paxos_twisted.observability.metrics.etcd_metrics import EtcdPortMetrics
 from paxos_twisted.observability.metrics.metric_types import Collector
 from paxos_twisted.server.epoch.assemble import NodeComponents, NodeNetwork
 from paxos_twisted.server.etcd.calls import Handlers
-from paxos_twisted.server.etcd.connection import EtcdConnection, HttpSession
-from paxos_twisted.server.etcd.gateway import GatewaySession
-from paxos_twisted.server.etcd.http2 import Http2Session
 from paxos_twisted.server.etcd.scheduler import StepScheduler
-from paxos_twisted.server.etcd.server_call import CallContext
+from paxos_twisted.server.etcd.transports.connection import EtcdConnection, HttpSession
+from paxos_twisted.server.etcd.transports.gateway import GatewaySession
+from paxos_twisted.server.etcd.transports.http2 import Http2Session
+from paxos_twisted.server.etcd.transports.server_call import CallContext
 from paxos_twisted.server.lifecycle import Lifecycle
 from paxos_twisted.server.net.connections import ConnectionRegistry
 from paxos_twisted.transport.errors import describe_network_error

@@ -4,8 +4,8 @@ from typing import Any
 
 from paxos_twisted.apps.etcd.operations import Put, Range
 from paxos_twisted.apps.etcd.state_machine import Etcd
-from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.protocol.command import Command, UserChange
+from paxos_twisted.replica.catch_up.exported_state import InitialState
 from paxos_twisted.server.etcd.watches.history import Event, HistoryReader
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.users import make_session_id

@@ -15,7 +15,7 @@ from paxos_twisted.apps.etcd.operations import (
     Txn,
 )
 from paxos_twisted.apps.generator import WorkloadProfile
-from paxos_twisted.consensus.exported_state import make_initial_state
+from paxos_twisted.replica.catch_up.exported_state import make_initial_state
 from paxos_twisted_lab.simulator.setup.applications import Workload
 from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
 from paxos_twisted_lab.simulator.swarm import SimConfig, run_seed

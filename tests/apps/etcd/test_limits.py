@@ -22,10 +22,10 @@ from paxos_twisted.apps.etcd.operations import (
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import ClientId, NodeId
 from paxos_twisted.consensus.engine import DecidedRun
-from paxos_twisted.consensus.exported_state import make_initial_state
 from paxos_twisted.protocol.client import ANY_STALENESS, ReadRequest
 from paxos_twisted.protocol.command import Command, UserChange
 from paxos_twisted.replica.apply_queue import ApplyQueue
+from paxos_twisted.replica.catch_up.exported_state import make_initial_state
 from paxos_twisted.replica.requests.reads import ReadCoordinator
 from paxos_twisted.server.clients.interfaces import ReadRun
 from paxos_twisted.server.clients.pending import ClientReadBatch

@@ -13,7 +13,7 @@ from paxos_twisted.apps.etcd.state_machine import Etcd
 from paxos_twisted.apps.generator import WorkloadProfile
 from paxos_twisted.checker.history import History
 from paxos_twisted.checker.verdict import Outcome
-from paxos_twisted_lab.windowed_checker import WindowedChecker
+from paxos_twisted_lab.harness.windowed_checker import WindowedChecker
 
 
 @pytest.mark.parametrize(

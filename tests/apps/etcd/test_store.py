@@ -34,7 +34,7 @@ from paxos_twisted.cli.export import export_rows, import_rows
 from paxos_twisted.cli.point_in_time import ArchiveReplayer, RestoredState
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.config.config import ConfigError, load
-from paxos_twisted.consensus.exported_state import make_initial_state, make_recovery_state
+from paxos_twisted.replica.catch_up.exported_state import make_initial_state, make_recovery_state
 from paxos_twisted.statemachine.users import implies
 from paxos_twisted.storage.backup import BackupHeader
 from tests.apps.etcd.helpers import ALL_KEYS, Replica

@@ -9,7 +9,7 @@ from rich.console import Console
 from twisted.internet.defer import Deferred
 
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted_client.cli import repl
+from paxos_twisted_client.cli.manual import repl
 from paxos_twisted_client.core.session import OK, Request
 
 

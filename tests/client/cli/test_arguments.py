@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from paxos_twisted_client.cli import kvclient
 from paxos_twisted_client.cli.arguments import parse_prompt_tokens, parse_slash_command
-from paxos_twisted_client.cli.lock_command import lock_command
+from paxos_twisted_client.cli.lock.command import lock_command
 from tests.relaxed_timeouts import program_argv
 
 PROGRAMS = [

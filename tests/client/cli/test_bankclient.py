@@ -7,8 +7,9 @@ from click.testing import CliRunner, Result
 
 from paxos_twisted import __version__
 from paxos_twisted.apps.bank.cli import BANK_CLI
-from paxos_twisted_client.cli import bench_command, single_command
+from paxos_twisted_client.cli import single_command
 from paxos_twisted_client.cli.bankclient import cli
+from paxos_twisted_client.cli.benchmark import command as bench_command
 from paxos_twisted_client.limits import BENCH_REQUESTS_MAX
 
 COMMAND_ARGUMENTS = {

@@ -21,7 +21,7 @@ from paxos_twisted.apps.bank.cli import BANK_CLI
 from paxos_twisted.common.address import Address
 from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_client.adapters.twisted import close_pool, make_reactor_io
-from paxos_twisted_client.cli.bench import Bench, BenchPlan
+from paxos_twisted_client.cli.benchmark.generator import Bench, BenchPlan
 from paxos_twisted_client.cli.cli_options import parse_addresses
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.timeouts import Timeouts

@@ -25,16 +25,16 @@ from paxos_twisted.apps.chat.operations import Remove as RemoveRoom
 from paxos_twisted.apps.chat.state_machine import ChatMessage, Page, Posted, RoomList, RoomSummary
 from paxos_twisted.apps.cli import InputError
 from paxos_twisted.config.option_aliases import OptionAlias, expand_aliases
-from paxos_twisted_client.cli.auction_screen import Countdown
+from paxos_twisted_client.cli.auction.bidders import BidAttempt, build_report
+from paxos_twisted_client.cli.auction.screen import Countdown
 from paxos_twisted_client.cli.auctionclient import AUCTION_CLI
 from paxos_twisted_client.cli.auctionclient import OPTION_ALIASES as AUCTION_ALIASES
 from paxos_twisted_client.cli.auctionclient import cli as auction_cli
-from paxos_twisted_client.cli.bidders import BidAttempt, build_report
 from paxos_twisted_client.cli.chatclient import OPTION_ALIASES as CHAT_ALIASES
 from paxos_twisted_client.cli.chatclient import cli as chat_cli
 from paxos_twisted_client.cli.command_parser import CommandBuilder
-from paxos_twisted_client.cli.manual_mode import format_toolbar
-from paxos_twisted_client.cli.terminal import print_line
+from paxos_twisted_client.cli.manual.mode import format_toolbar
+from paxos_twisted_client.cli.manual.terminal import print_line
 
 MESSAGE = ChatMessage(bytes(16), 1_700_000_000_000, "ann", "hello")
 STATUS = AuctionStatus("vase", 1, True, 120, "ann", True, 3, 1_700_000_000_000, 1_700_000_045_000, 0, 30_500)

@@ -11,8 +11,8 @@ from twisted.internet.defer import Deferred, gatherResults
 from paxos_twisted.apps.auction.cli import AuctionCli
 from paxos_twisted.apps.chat.cli import ChatCli
 from paxos_twisted_client import AuctionClient, ChatClient
-from paxos_twisted_client.cli.auction_screen import AuctionScreen
-from paxos_twisted_client.cli.chat_screen import ChatScreen
+from paxos_twisted_client.cli.auction.screen import AuctionScreen
+from paxos_twisted_client.cli.chat.screen import ChatScreen
 from tests.client.subscribers import Simulation
 
 

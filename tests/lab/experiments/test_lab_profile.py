@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 from paxos_twisted.server.peers.faults import parse_rule
-from paxos_twisted_lab.backend import ClusterError
-from paxos_twisted_lab.checkers import check_leader_changes
-from paxos_twisted_lab.experiment import Experiment, run_script
+from paxos_twisted_lab.experiments.checkers import check_leader_changes
 from paxos_twisted_lab.experiments.crash_tests import SCENARIOS, run_crash_test
-from paxos_twisted_lab.faults import Fault, InjectedFault
+from paxos_twisted_lab.experiments.scripting import Experiment, run_script
+from paxos_twisted_lab.harness.backend import ClusterError
+from paxos_twisted_lab.harness.faults import Fault, InjectedFault
 from paxos_twisted_lab.report.model import DOWN
-from paxos_twisted_lab.simulator.scenarios.messages import get_multipaxos_invariants
+from paxos_twisted_lab.simulator.scenario_catalog.messages import get_multipaxos_invariants
 from paxos_twisted_lab.simulator.world.backend import SimulatedBackend
 from tests.lab.simulator.world.test_backend import run_simulated
 
@@ -87,7 +87,7 @@ def test_healing_fails_if_the_monarch_never_leads(tmp_path: Path, monkeypatch: p
         await experiment.start(clients=1, keys=5)
         impact = await experiment.inject("kill-leader", until_served=True)
         monkeypatch.setattr("paxos_twisted.consensus.multipaxos.election.RECLAIM_LAG_SLOTS_MAX", -(10**6))
-        monkeypatch.setattr("paxos_twisted_lab.experiment.RECOVERY_TIMEOUT_S", 2)
+        monkeypatch.setattr("paxos_twisted_lab.experiments.scripting.RECOVERY_TIMEOUT_S", 2)
         with pytest.raises(ClusterError, match="node 3 has not reclaimed leadership"):
             await experiment.heal(impact)
         await experiment.verify(resume=False)

@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from paxos_twisted.server.peers.faults import parse_rule
-from paxos_twisted_lab import faults
+from paxos_twisted_lab.harness import faults
 from paxos_twisted_lab.machines import agent, channel
 from paxos_twisted_lab.machines.backend import Service
 

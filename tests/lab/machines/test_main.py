@@ -14,9 +14,9 @@ from paxos_twisted.apps.bank.limits import FIRST_TEST_ACCOUNT
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.history import read_history
 from paxos_twisted.common.types import NodeId
-from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.experiments.crash_tests import SCENARIOS
-from paxos_twisted_lab.host_load import HostSample
+from paxos_twisted_lab.harness.backend import ClusterError
+from paxos_twisted_lab.harness.host_load import HostSample
 from paxos_twisted_lab.machines import __main__ as runner
 from paxos_twisted_lab.machines import publisher
 from paxos_twisted_lab.machines.backend import AgentConfig, RemoteBackend
@@ -37,8 +37,8 @@ def backend(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
     for module in runner, publisher:
         monkeypatch.setattr(module, "deferToThread", maybeDeferred)
     monkeypatch.setitem(SCENARIOS, "leader-killed", SCENARIOS["leader-killed"]._replace(after_replies=20))
-    monkeypatch.setattr("paxos_twisted_lab.experiment.RECOVERY_TIMEOUT_S", 0.5)
-    monkeypatch.setattr("paxos_twisted_lab.load.Load.all_served_since", lambda *_: False)
+    monkeypatch.setattr("paxos_twisted_lab.experiments.scripting.RECOVERY_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("paxos_twisted_lab.harness.load.Load.all_served_since", lambda *_: False)
     samples = (HostSample(0, ticks, ticks, 26.0, 2) for ticks in count())
 
     async def sample_hosts() -> dict[str, HostSample]:

@@ -10,9 +10,9 @@ from rich.console import Console
 from paxos_twisted.checker.failover.loaders import ClientTimeline
 from paxos_twisted.checker.failover.model import NO_LEADER, Event
 from paxos_twisted.common.types import NodeId
-from paxos_twisted_lab.checkers import check_limits
 from paxos_twisted_lab.commands.reporters import render_outage_table
-from paxos_twisted_lab.faults import Fault, InjectedFault
+from paxos_twisted_lab.experiments.checkers import check_limits
+from paxos_twisted_lab.harness.faults import Fault, InjectedFault
 from paxos_twisted_lab.machines.__main__ import print_summary
 from paxos_twisted_lab.report.analysis import Observations, analyze
 from paxos_twisted_lab.report.files import write_report

@@ -13,10 +13,10 @@ from markdown_it import MarkdownIt
 from rich.console import Console
 
 from paxos_twisted.checker.failover.breakdown import PHASE_LABELS
-from paxos_twisted_lab.checkers import check_limits
 from paxos_twisted_lab.commands.main import cli
 from paxos_twisted_lab.commands.reporters import render_summary
-from paxos_twisted_lab.experiment import Experiment, run_script
+from paxos_twisted_lab.experiments.checkers import check_limits
+from paxos_twisted_lab.experiments.scripting import Experiment, run_script
 from paxos_twisted_lab.report.model import FaultImpact, LongerWait, ScenarioResult
 from paxos_twisted_lab.simulator.world.backend import SimulatedBackend
 from tests.lab.report.test_analysis import elect, kill, run_analysis

@@ -15,8 +15,8 @@ from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES
 from paxos_twisted.checker.failover.loaders import load_timelines
 from paxos_twisted.checker.failover.model import Event
 from paxos_twisted.common.types import NodeId
-from paxos_twisted_lab import faults as lab_faults
-from paxos_twisted_lab.faults import InjectedFault
+from paxos_twisted_lab.harness import faults as lab_faults
+from paxos_twisted_lab.harness.faults import InjectedFault
 from paxos_twisted_lab.report import files, plots
 from paxos_twisted_lab.report.analysis import Observations, analyze, build_lanes, overlay_span
 from paxos_twisted_lab.report.model import DOWN, FaultImpact, ReplySample, Report, ScenarioResult, Span

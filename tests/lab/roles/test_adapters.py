@@ -8,7 +8,7 @@ import pytest
 from paxos_twisted.consensus.multipaxos import NOOP, Accept, Decision, Learn, Prepare, Promise, Vote
 from paxos_twisted_lab.roles.adapters import SLOTS_PER_LEARNER, AcceptorAdapter, LearnerAdapter, ProposerAdapter
 from paxos_twisted_lab.roles.loader import RoleError, load_roles
-from paxos_twisted_lab.script import read_script
+from paxos_twisted_lab.user_code.script import read_script
 from tests.lab.roles.mistakes import MISTAKES, SOLUTION, write_roles
 
 

@@ -8,7 +8,7 @@ import pytest
 from paxos_twisted_lab.roles import loader
 from paxos_twisted_lab.roles.handler_checks import check_handlers
 from paxos_twisted_lab.roles.loader import RoleError, load_roles
-from paxos_twisted_lab.script import read_script
+from paxos_twisted_lab.user_code.script import read_script
 from tests.lab.roles.mistakes import MISTAKES, SOLUTION, VARIANTS, write_roles
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")

@@ -16,7 +16,7 @@ from pathlib import Path
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.scenario import run_scenario
-from paxos_twisted_lab.simulator.scenarios import SCENARIOS
+from paxos_twisted_lab.simulator.scenario_catalog import SCENARIOS
 from paxos_twisted_lab.simulator.swarm import SimConfig, run_seed
 from paxos_twisted_lab.simulator.tracing.trace import Trace  # noqa: F401 - for the runner
 

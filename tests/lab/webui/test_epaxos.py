@@ -11,9 +11,9 @@ from paxos_twisted.consensus.epaxos.quorum_selector import QuorumSelector
 from paxos_twisted.observability.recording.page import Recording
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.simulator.scenario import run_scenario
-from paxos_twisted_lab.simulator.scenarios import SCENARIOS
+from paxos_twisted_lab.simulator.scenario_catalog import SCENARIOS
 from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions, Trace
-from paxos_twisted_lab.webui.game import Game, GameConfig
+from paxos_twisted_lab.webui.interactive_game import Game, GameConfig
 from tests.cluster_tools import check_output
 from tests.lab.webui.browser import Browser
 from tests.relaxed_timeouts import RELAXED_CONFIG

@@ -10,7 +10,7 @@ import pytest
 from paxos_twisted.observability.recording.page import render_player
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.simulator.counterexamples.counterexample import pack_counterexample
-from paxos_twisted_lab.webui.game import Game, GameConfig
+from paxos_twisted_lab.webui.interactive_game import Game, GameConfig
 from tests.cluster_tools import start
 from tests.lab.webui.browser import Browser
 from tests.lab.webui.panels import NEXT_FRAME, record_cached_counterexample, show

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 import yaml
 
-from paxos_twisted_lab.webui.game import Game, GameConfig
+from paxos_twisted_lab.webui.interactive_game import Game, GameConfig
 from paxos_twisted_lab.webui.lesson_attempt import LessonAttempt
 from paxos_twisted_lab.webui.lesson_schema import CLUSTER_ACTIONS, Lesson
 from paxos_twisted_lab.webui.lessons import GAMES_DIR, LESSONS_DIR, load_lessons, make_later_terms_pattern

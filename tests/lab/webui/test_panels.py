@@ -7,7 +7,7 @@ import pytest
 
 from paxos_twisted.common.types import Role
 from paxos_twisted.observability.recording.page import RecordedState, Recording
-from paxos_twisted_lab.webui.game import Game, GameConfig
+from paxos_twisted_lab.webui.interactive_game import Game, GameConfig
 from tests.cluster_tools import start
 from tests.lab.webui.browser import Browser
 from tests.lab.webui.panels import NEXT_FRAME, read_all, show

@@ -13,7 +13,7 @@ import pytest
 from paxos_twisted_lab.simulator.counterexamples.gallery import build_entries, render_gallery
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.simulator.scenario import run_scenario
-from paxos_twisted_lab.simulator.scenarios import SCENARIOS
+from paxos_twisted_lab.simulator.scenario_catalog import SCENARIOS
 from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions, Trace
 from tests.lab.webui.browser import CHROMIUM, Browser
 

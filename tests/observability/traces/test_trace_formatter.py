@@ -8,7 +8,6 @@ import pytest
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.apps.kv.state_machine import KeyValueStore, Put
 from paxos_twisted.common.types import ClientId, NodeId
-from paxos_twisted.consensus import state_transfer
 from paxos_twisted.consensus.epaxos import messages as epaxos
 from paxos_twisted.consensus.multipaxos import messages as paxos
 from paxos_twisted.consensus.primary_backup import messages as backup
@@ -20,6 +19,7 @@ from paxos_twisted.observability.traces.trace_templates import MESSAGE_TEMPLATES
 from paxos_twisted.observability.traces.trace_types import TraceLine
 from paxos_twisted.protocol.command import NOOP, Command
 from paxos_twisted.protocol.forwarding import ForwardingMessage
+from paxos_twisted.replica.catch_up import state_transfer
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.state_machine import StateMachine
 

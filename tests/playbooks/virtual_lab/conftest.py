@@ -114,7 +114,9 @@ def versions(tmp_path_factory: pytest.TempPathFactory) -> Versions:
         path.parent.mkdir(parents=True, exist_ok=True)
         (shutil.copytree if (ANSIBLE.parent / name).is_dir() else shutil.copy2)(ANSIBLE.parent / name, path)
     with (directory / "next/paxos_twisted/__init__.py").open("a") as file:
-        file.write("\nfrom paxos_twisted_lab.next_version import emulate_future_version\nemulate_future_version()\n")
+        file.write(
+            "\nfrom paxos_twisted_lab.local.next_version import emulate_future_version\nemulate_future_version()\n"
+        )
     # Disable request deduplication, so that retried commands are applied twice and failover_test.yml must fail.
     with (directory / "broken/paxos_twisted/server/options.py").open("a") as file:
         file.write("\nfrom paxos_twisted_lab.simulator.mutants import MUTANTS\n")

@@ -13,7 +13,7 @@ from virtual.plan import Lab
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted_client import connect
-from paxos_twisted_lab.next_version import get_future_version
+from paxos_twisted_lab.local.next_version import get_future_version
 from tests.playbooks.virtual_lab.helpers import (
     NETWORK,
     SECRETS,

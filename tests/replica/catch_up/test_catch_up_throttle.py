@@ -2,7 +2,8 @@
 
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.state_transfer import (
+from paxos_twisted.replica.catch_up.catch_up_throttle import TRANSFER_WINDOW_MS, CatchUpThrottle
+from paxos_twisted.replica.catch_up.state_transfer import (
     CHUNKS_IN_FLIGHT_MAX,
     CHUNKS_UNSAVED_MAX,
     RETRIES_MAX,
@@ -11,7 +12,6 @@ from paxos_twisted.consensus.state_transfer import (
     SnapshotDownload,
     SnapshotOffer,
 )
-from paxos_twisted.replica.catch_up.catch_up_throttle import TRANSFER_WINDOW_MS, CatchUpThrottle
 from tests.consensus.harness import make_idle_links
 
 MIB = 1024 * 1024

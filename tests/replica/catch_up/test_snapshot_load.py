@@ -14,14 +14,14 @@ from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.consensus.multipaxos import election
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.consensus.settings import TICK_MS
-from paxos_twisted.consensus.state_transfer import SnapshotData, SnapshotOffer, SnapshotRequest, Throttle
 from paxos_twisted.replica.catch_up.snapshot_receiver import LOAD_WINDOW_CHUNKS
+from paxos_twisted.replica.catch_up.state_transfer import SnapshotData, SnapshotOffer, SnapshotRequest, Throttle
 from paxos_twisted.replica.integrity.state_access import Outlet
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
 from paxos_twisted.statemachine.snapshot_format import SnapshotAbandonedError, SnapshotError, compute_snapshot_digest
 from paxos_twisted_lab.simulator.devices.scheduler import WorkClock
 from paxos_twisted_lab.simulator.scenario import run_scenario
-from paxos_twisted_lab.simulator.scenarios import SCENARIOS
+from paxos_twisted_lab.simulator.scenario_catalog import SCENARIOS
 from tests.replica.test_driver import MEMBERS, InMemoryCluster, make_run
 
 LIMITS = Limits(chunk_bytes=200, log_retention_slots=0)

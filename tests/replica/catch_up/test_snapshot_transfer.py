@@ -11,7 +11,7 @@ from paxos_twisted.common.types import NO_SLOT, StateStatus
 from paxos_twisted.consensus.base.catch_up import CatchUpRequest
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.records import SnapshotChunkRecord, SnapshotCompleteRecord
-from paxos_twisted.consensus.state_transfer import (
+from paxos_twisted.replica.catch_up.state_transfer import (
     RETRIES_MAX,
     RETRY_MS,
     ProgressReport,

@@ -15,11 +15,11 @@ from paxos_twisted.consensus.multipaxos import MultiPaxos, Settings
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import EpochTransitionRecord, Record, SnapshotChunkRecord, SnapshotCompleteRecord
 from paxos_twisted.consensus.settings import TICK_MS
-from paxos_twisted.consensus.state_transfer import SnapshotRequest
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.replica.build import build_replica
 from paxos_twisted.replica.catch_up import snapshots as snapshots_module
 from paxos_twisted.replica.catch_up.snapshots import TRANSITION_PREPARATION_TTL_MS
+from paxos_twisted.replica.catch_up.state_transfer import SnapshotRequest
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.interfaces import ReplicaIO
 from paxos_twisted.replica.membership.epoch_transition import switch_epoch

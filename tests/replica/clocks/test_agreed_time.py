@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.state_transfer import ProgressReport
+from paxos_twisted.replica.catch_up.state_transfer import ProgressReport
 from paxos_twisted.replica.clocks.cluster_clock import LATE_REPORTS_MS, SETTLE_TIME_MS, SYNC_TIMEOUT_MS
 from paxos_twisted.replica.integrity.peer_progress import PROGRESS_INTERVAL_MS
 from paxos_twisted.server.peers.faults import FaultRule

@@ -7,8 +7,8 @@ from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.types import NodeId, StateStatus
 from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted.consensus.state_transfer import ProgressReport
 from paxos_twisted.protocol.command import HashCheckpoint
+from paxos_twisted.replica.catch_up.state_transfer import ProgressReport
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.integrity import divergence, peer_progress
 from paxos_twisted.replica.integrity.divergence import DivergenceDetector

@@ -13,17 +13,17 @@ from twisted.internet.task import Clock
 
 from paxos_twisted.apps.etcd.errors import RpcError
 from paxos_twisted.common.types import NodeId, StateStatus
-from paxos_twisted.consensus.state_transfer import ProgressReport, SnapshotRequest
 from paxos_twisted.observability.metrics.catalog import Metrics
 from paxos_twisted.observability.metrics.metric_types import NodeLabels
 from paxos_twisted.protocol.client import ANY_STALENESS, Subscribe, Watch
 from paxos_twisted.replica.catch_up import log_tail
+from paxos_twisted.replica.catch_up.state_transfer import ProgressReport, SnapshotRequest
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.integrity import divergence
 from paxos_twisted.replica.integrity.state_access import Outlet, StateAccess
 from paxos_twisted.server.epoch.state_hash import StateHasher
-from paxos_twisted.server.services.health import HealthMonitor
-from paxos_twisted.server.services.status import get_state_hash
+from paxos_twisted.server.subservices.health import HealthMonitor
+from paxos_twisted.server.subservices.status import get_state_hash
 from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.responses import AdminRequestError
 from paxos_twisted.statemachine import replicated_state

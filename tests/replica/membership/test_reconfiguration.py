@@ -12,10 +12,10 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.types import NO_SLOT, ClientId, NodeId, Slot
 from paxos_twisted.consensus.engine import DecidedRun
-from paxos_twisted.consensus.exported_state import LogSegment, make_initial_state
 from paxos_twisted.consensus.node_metadata import LearnerStatus, NodeMetadata, select_initial_quorum
 from paxos_twisted.consensus.records import EpochTransitionRecord, SnapshotChunkRecord
 from paxos_twisted.protocol.command import NOOP, ApplicationVersion, Command, MemberInfo, Reconfiguration, UserChange
+from paxos_twisted.replica.catch_up.exported_state import LogSegment, make_initial_state
 from paxos_twisted.replica.catch_up.log_tail import LogTail, TailPage
 from paxos_twisted.replica.membership.epoch_transition import switch_epoch
 from paxos_twisted.replica.membership.non_voter import (

@@ -16,10 +16,11 @@ from wsproto.events import CloseConnection, Ping, Pong, TextMessage
 
 from paxos_twisted.apps.etcd.errors import Code, RpcError
 from paxos_twisted.security.identity import ANONYMOUS
-from paxos_twisted.server.etcd import api, connection, http2, pacer, pb, server_call
-from paxos_twisted.server.etcd.authority import AuthorityFilter
-from paxos_twisted.server.etcd.json_codec import encode_response
-from paxos_twisted.server.etcd.protobuf_codec import decode_request
+from paxos_twisted.server.etcd import api, pb
+from paxos_twisted.server.etcd.transports import connection, http2, pacer, server_call
+from paxos_twisted.server.etcd.transports.authority import AuthorityFilter
+from paxos_twisted.server.etcd.transports.json_codec import encode_response
+from paxos_twisted.server.etcd.transports.protobuf_codec import decode_request
 from paxos_twisted.server.net import connection_limits
 from tests.server.etcd import wire
 from tests.server.etcd.wire import (

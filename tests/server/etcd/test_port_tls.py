@@ -21,7 +21,7 @@ from paxos_twisted.protocol.command import UserChange
 from paxos_twisted.security.ca import issue_certificates
 from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server.etcd import pb
-from paxos_twisted.server.etcd.gateway import GatewaySession
+from paxos_twisted.server.etcd.transports.gateway import GatewaySession
 from paxos_twisted.statemachine.users import hash_token
 from paxos_twisted.transport import handshake_scheduler
 from tests.server.etcd.wire import EtcdNode, GrpcClient, RawClient, make_call, make_post

@@ -10,8 +10,8 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import FAULT_DELAYED_MESSAGES_MAX, LIMITS
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.multipaxos.messages import HeartbeatRequest, Promise, Vote
-from paxos_twisted.consensus.state_transfer import SnapshotData
 from paxos_twisted.protocol.handshake import PeerWelcome
+from paxos_twisted.replica.catch_up.state_transfer import SnapshotData
 from paxos_twisted.server.peers.faults import FaultLayer, parse_rule
 from paxos_twisted.server.peers.manager import PeerManager
 from tests.server.helpers import (

@@ -20,9 +20,9 @@ from paxos_twisted.common.incarnation import format_storage_id
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.engine import DiskState
-from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import LogRecord, Record
+from paxos_twisted.replica.catch_up.exported_state import InitialState
 from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, decode_store_header
 from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError, StoreMissingError
 from paxos_twisted.storage.recovery import RecoveryResult, StoredChunk, StoredRows, recover

@@ -7,7 +7,7 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.settings import ElectionMode
-from paxos_twisted.consensus.state_transfer import SnapshotRequest
+from paxos_twisted.replica.catch_up.state_transfer import SnapshotRequest
 from paxos_twisted_lab.simulator.checks.invariants import InvariantError
 from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.world.cluster import SLOT_BYTES, SimCluster

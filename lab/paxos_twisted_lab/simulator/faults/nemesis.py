@@ -13,8 +13,8 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import ADMIN_RESERVE_BYTES, DISK_RESERVE_BYTES
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.events import StepDownCause
-from paxos_twisted.consensus.exported_state import make_initial_state
 from paxos_twisted.consensus.registry import ENGINES
+from paxos_twisted.replica.catch_up.exported_state import make_initial_state
 from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted.statemachine.snapshot_format import SnapshotAbandonedError
 from paxos_twisted.storage.backup import BackupReader

@@ -28,8 +28,8 @@ from paxos_twisted.observability.traces.trace_types import TraceLine
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.server.peers.faults import parse_rule
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted_lab.backend import ClusterError
-from paxos_twisted_lab.faults import (
+from paxos_twisted_lab.harness.backend import ClusterError
+from paxos_twisted_lab.harness.faults import (
     KILL,
     LEADER_TRANSFER,
     MESSAGE_FAULT,
@@ -40,7 +40,7 @@ from paxos_twisted_lab.faults import (
     InjectedFault,
     build_message_rules,
 )
-from paxos_twisted_lab.host_load import HostSample
+from paxos_twisted_lab.harness.host_load import HostSample
 from paxos_twisted_lab.simulator.checks.invariants import InvariantError
 from paxos_twisted_lab.simulator.setup.applications import Workload
 from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
@@ -54,7 +54,7 @@ POLL_INTERVAL_S: Final = 0.005
 
 
 class SimulatedBackend:
-    """The virtual-time implementation of `paxos_twisted_lab.backend.Backend`.
+    """The virtual-time implementation of `paxos_twisted_lab.harness.backend.Backend`.
 
     Args:
         seed: The seed for all randomness in the cluster.

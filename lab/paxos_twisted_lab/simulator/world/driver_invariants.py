@@ -5,7 +5,8 @@ from typing import Any, Final
 
 from paxos_twisted.consensus.node_metadata import JoinHandshake, extract_process_nonce
 from paxos_twisted.consensus.read_index import ReadIndexReply
-from paxos_twisted.consensus.state_transfer import (
+from paxos_twisted.protocol.forwarding import ExpediteDecisions, ForwardedRun, ForwardRejected
+from paxos_twisted.replica.catch_up.state_transfer import (
     ProgressReport,
     SnapshotData,
     SnapshotOffer,
@@ -13,7 +14,6 @@ from paxos_twisted.consensus.state_transfer import (
     SnapshotUnavailable,
     Throttle,
 )
-from paxos_twisted.protocol.forwarding import ExpediteDecisions, ForwardedRun, ForwardRejected
 from paxos_twisted_lab.simulator.checks.invariants import Invariants
 from paxos_twisted_lab.simulator.devices.disk import SimDisk
 

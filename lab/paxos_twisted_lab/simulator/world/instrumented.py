@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
-from paxos_twisted.consensus.exported_state import make_initial_state
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.protocol.command import Command, Reconfiguration
+from paxos_twisted.replica.catch_up.exported_state import make_initial_state
 from paxos_twisted.replica.clocks.cluster_clock import ClusterClock
 from paxos_twisted.replica.clocks.proposer_time import Proposal, ProposerTimeSource
 from paxos_twisted.statemachine.failures import ApplicationFailed

@@ -43,11 +43,11 @@ from paxos_twisted.server.clients.availability import DrainCause
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.epoch.epoch_host import EpochHost, EpochResources, pause_clients
 from paxos_twisted.server.epoch.restore import make_stored_state
-from paxos_twisted.server.extensions import find_extension
+from paxos_twisted.server.extension_registry import find_extension
 from paxos_twisted.server.net.connections import ConnectionRegistry
 from paxos_twisted.server.net.handshake import LocalNode
 from paxos_twisted.server.net.turn import TurnScheduler
-from paxos_twisted.server.services.listener import Listener
+from paxos_twisted.server.subservices.listener import Listener
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.optional import Timestamped, has_deadlines
 from paxos_twisted.statemachine.replicated_state import ReplicatedState

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from paxos_twisted.common.types import NO_NODE, NodeId
-from paxos_twisted.consensus.exported_state import LogSegment
+from paxos_twisted.replica.catch_up.exported_state import LogSegment
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.integrity.state_access import Outlet, StateUnavailableError
 from paxos_twisted.replica.membership.peer_requests import (

@@ -12,7 +12,7 @@ from paxos_twisted.protocol.command import Command, MemberInfo, Rejection
 from paxos_twisted.server.clients.interfaces import ReplyChannel
 from paxos_twisted.server.clients.pending import ClientReadBatch, PendingRequests
 from paxos_twisted.server.net.turn import TurnScheduler
-from paxos_twisted.server.services.listener import Listener
+from paxos_twisted.server.subservices.listener import Listener
 from paxos_twisted_lab.simulator.devices.scheduler import Action, Scheduler, Timer, VirtualClock
 from paxos_twisted_lab.simulator.devices.sockets import SimSocket
 from paxos_twisted_lab.simulator.world.instrumented import InstrumentedState

@@ -39,8 +39,8 @@ from paxos_twisted.consensus.records import (
     ViewSnapshotRecord,
     VoteRecord,
 )
-from paxos_twisted.consensus.state_transfer import ProgressReport, SnapshotOffer
 from paxos_twisted.protocol.command import NOOP, Command, KeyedCommand, MemberInfo, Reconfiguration, Rejection
+from paxos_twisted.replica.catch_up.state_transfer import ProgressReport, SnapshotOffer
 from paxos_twisted.replica.clocks.cluster_clock import ClusterClock
 from paxos_twisted.replica.membership.reconfiguration import StartEpoch
 from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
@@ -58,7 +58,7 @@ from paxos_twisted_lab.simulator.faults.format_upgrade import check_formats
 from paxos_twisted_lab.simulator.faults.nemesis import FaultMix, Nemesis
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.simulator.scenario import Harness
-from paxos_twisted_lab.simulator.scenarios import SCENARIOS
+from paxos_twisted_lab.simulator.scenario_catalog import SCENARIOS
 from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
 from paxos_twisted_lab.simulator.world.cluster import EVENTS_MAX, SimCluster
 from paxos_twisted_lab.simulator.world.driver_invariants import DRIVER_CHECKS, EXEMPT_DRIVER_MESSAGES

@@ -13,7 +13,7 @@ from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply
 from paxos_twisted.consensus.primary_backup.messages import Ack, Update
 from paxos_twisted.protocol.client import NoLeader
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted_lab.simulator.scenarios.steps import DEPOSIT_100, READ_BALANCE, drop, execute, submit
+from paxos_twisted_lab.simulator.scenario_catalog.steps import DEPOSIT_100, READ_BALANCE, drop, execute, submit
 from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
 from paxos_twisted_lab.simulator.world.cluster import SimCluster

@@ -11,9 +11,9 @@ from paxos_twisted.admin.consistency_check import Verdict
 from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted_lab.experiment import QUIESCENCE_TIMEOUT_S, Experiment, run_script
 from paxos_twisted_lab.experiments.crash_tests import SCENARIOS, SINGLE_CLIENT_LOAD, ScenarioSpec, run_crash_test
 from paxos_twisted_lab.experiments.demo import demo
+from paxos_twisted_lab.experiments.scripting import QUIESCENCE_TIMEOUT_S, Experiment, run_script
 from paxos_twisted_lab.experiments.soak import soak
 from paxos_twisted_lab.report.model import ScenarioResult
 from paxos_twisted_lab.simulator.checks.invariants import InvariantError

@@ -3,7 +3,7 @@
 import pytest
 
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
-from paxos_twisted_lab.simulator.scenarios.members import wait_for_epoch
+from paxos_twisted_lab.simulator.scenario_catalog.members import wait_for_epoch
 from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
 from paxos_twisted_lab.simulator.world.cluster import SimCluster

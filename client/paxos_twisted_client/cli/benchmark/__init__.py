@@ -1,0 +1,1 @@
+"""The benchmark mode, `--bench`: load, statistics, reports and metrics."""

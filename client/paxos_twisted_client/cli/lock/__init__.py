@@ -1,0 +1,1 @@
+"""`paxosclient etcd lock`, and the supervision of its job."""

@@ -1,0 +1,1 @@
+"""Manual mode, which reads commands from a terminal or a pipe."""

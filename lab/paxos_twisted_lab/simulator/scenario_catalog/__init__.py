@@ -1,0 +1,47 @@
+"""The named scenarios, grouped by fault type. Importing this package registers them all."""
+
+from paxos_twisted_lab.simulator.scenario import SCENARIOS
+from paxos_twisted_lab.simulator.scenario_catalog import (
+    clocks,
+    crashes,
+    disks,
+    epaxos,
+    epaxos_storage,
+    forwarding,
+    idempotency,
+    latency,
+    members,
+    messages,
+    multipaxos,
+    partitions,
+    permissions,
+    primary_backup,
+    quorums,
+    reads,
+    rejoin,
+    snapshots,
+    state_loss,
+)
+
+__all__ = [
+    "SCENARIOS",
+    "clocks",
+    "crashes",
+    "disks",
+    "epaxos",
+    "epaxos_storage",
+    "forwarding",
+    "idempotency",
+    "latency",
+    "members",
+    "messages",
+    "multipaxos",
+    "partitions",
+    "permissions",
+    "primary_backup",
+    "quorums",
+    "reads",
+    "rejoin",
+    "snapshots",
+    "state_loss",
+]

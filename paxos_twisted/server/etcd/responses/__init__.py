@@ -1,0 +1,1 @@
+"""The production of large responses in short steps."""
