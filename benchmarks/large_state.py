@@ -31,7 +31,7 @@ from benchmarks.options import COUNT, DURATION, directory_option
 from benchmarks.retry import retry_on_load_error
 from benchmarks.sample import Sample
 from benchmarks.systems.paxos_protocol import PaxosSession, encode_deposits
-from paxos_twisted.admin.admin_client import NodeStatus
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.common.console import make_console
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.local.cluster import LocalCluster

@@ -18,7 +18,7 @@ from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config, ConfigError, load
-from paxos_twisted.security.identity import IdentityError
+from paxos_twisted.security.certificates import IdentityError
 from paxos_twisted.storage.directory import create, sync_directory
 from paxos_twisted.storage.errors import StoreError
 

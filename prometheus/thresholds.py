@@ -9,7 +9,7 @@ from paxos_twisted.common.limits import DISK_RESERVE_BYTES
 from paxos_twisted.consensus.settings import Settings
 from paxos_twisted.observability.metrics.buckets import COMMIT_BOUNDS
 from paxos_twisted.observability.metrics.catalog import FSYNC_BOUNDS, LAG_BOUNDS
-from paxos_twisted.security.identity import EXPIRY_WARNING_S
+from paxos_twisted.security.tls_contexts import EXPIRY_WARNING_S
 from paxos_twisted_lab.harness.host_load import SATURATED_CPU_SHARE
 from paxos_twisted_lab.harness.outage_limits import PROCESSING_MS, silence_limit
 

@@ -7,8 +7,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from paxos_twisted.admin.admin_client import NodeStatus
 from paxos_twisted.admin.consistency_check import Verdict, check_consistency, overall_verdict, wait_until_quiescent
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.local.cluster import LocalCluster
 

@@ -16,7 +16,7 @@ from benchmarks.runner import Runner
 from benchmarks.systems.daemons import PINNED_DIR, run_program
 from benchmarks.systems.system import WireSystem
 from benchmarks.usage import read_usage
-from paxos_twisted.security.identity import load_credentials
+from paxos_twisted.security.tls_contexts import load_credentials
 
 TOOL: Final = PINNED_DIR / "benchmark"
 WORKLOAD_S_MAX: Final = 60.0

@@ -12,7 +12,7 @@ from benchmarks.compiled import ByteArray
 from benchmarks.systems.daemons import PINNED_DIR
 from benchmarks.systems.grpc import GET_HEADERS, PUT_HEADERS, GrpcSession, encode_put, encode_range, pack_call
 from benchmarks.systems.system import HEARTBEATS_PER_TIMEOUT, Address, WireSystem
-from paxos_twisted.security.identity import load_credentials
+from paxos_twisted.security.tls_contexts import load_credentials
 from paxos_twisted_lab.harness.backend import ClusterError
 from paxos_twisted_lab.local.ports import allocate_ports
 

@@ -9,7 +9,7 @@ from paxos_twisted.common.address import Address, parse_address, parse_tunnel
 from paxos_twisted.common.sanitize import quote_value
 from paxos_twisted.common.text_input import FileError
 from paxos_twisted.config.source import REQUIRED_KEYS, ConfigSource, find_base_dir, read_source
-from paxos_twisted.security.identity import CERT_DIR_NAME
+from paxos_twisted.security.credential_files import CERT_DIR_NAME
 from paxos_twisted_client.limits import ADDRESSES_MAX
 
 

@@ -13,7 +13,8 @@ from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.sanitize import redact_tokens
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, find_config
 from paxos_twisted.protocol.client import ANY_STALENESS
-from paxos_twisted.security.identity import CERT_DIR_NAME, Identity, load_client_identity
+from paxos_twisted.security.credential_files import CERT_DIR_NAME
+from paxos_twisted.security.identity import Identity, load_client_identity
 from paxos_twisted_client.adapters.blocking import BlockingRunner
 from paxos_twisted_client.auctions import AuctionClient
 from paxos_twisted_client.bank import BankClient

@@ -13,7 +13,8 @@ import msgspec
 from rich.table import Table
 from rich.text import Text
 
-from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeEvent, query_all
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, query_all
+from paxos_twisted.admin.schemas import NodeEvent
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.time_format import format_time
 from paxos_twisted.common.types import NodeId

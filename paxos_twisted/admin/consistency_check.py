@@ -7,7 +7,8 @@ from typing import Final
 
 import msgspec
 
-from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeStatus, fetch_statuses, find_leader
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, fetch_statuses, find_leader
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.common.types import NodeId, Role
 
 POLL_INTERVAL_S: Final = 0.02

@@ -3,8 +3,9 @@
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
-from paxos_twisted.admin.admin_client import MemberStatus, NodeError, NodeStatus, describe_errors
+from paxos_twisted.admin.admin_client import NodeError, describe_errors
 from paxos_twisted.admin.consistency_check import Statuses
+from paxos_twisted.admin.schemas import MemberStatus, NodeStatus
 from paxos_twisted.common.types import NO_NODE, NodeId, Role
 from paxos_twisted.config.config import Config
 

@@ -12,7 +12,8 @@ from paxos_twisted.cli.tables import print_table
 from paxos_twisted.common.time_format import format_time
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config
-from paxos_twisted.security.identity import CA_NAME, IdentityError, locate_credentials
+from paxos_twisted.security.certificates import CA_NAME, IdentityError
+from paxos_twisted.security.credential_files import locate_credentials
 lazy from paxos_twisted.security.ca import check_key_pairs, list_certificates
 
 ANSIBLE_MARK: Final = "written by ansible/deploy.yml"

@@ -22,15 +22,14 @@ from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP
 lazy from paxos_twisted.admin.admin_client import (
     AdminClient,
     CallerIdentity,
-    MemberStatus,
     NodeError,
     NodeRejectedError,
-    NodeStatus,
     describe_errors,
     make_admin_clients,
     make_caller_identity,
 )
 lazy from paxos_twisted.admin.consistency_check import Statuses
+lazy from paxos_twisted.admin.schemas import MemberStatus, NodeStatus
 lazy from paxos_twisted.common.address import parse_address
 lazy from paxos_twisted.common.console import make_console
 lazy from paxos_twisted.config.config import Config, ConfigError, load

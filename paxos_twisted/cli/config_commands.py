@@ -24,7 +24,8 @@ from paxos_twisted.config.config import Config, ConfigError, load, make_config, 
 from paxos_twisted.config.discovery import CONFIG_FILENAME
 from paxos_twisted.config.effective import render_effective
 from paxos_twisted.config.render import ServiceKeys, convert_for_file, is_lab_auction
-from paxos_twisted.security.identity import CA_NAME, CERT_DIR_NAME, IdentityError
+from paxos_twisted.security.certificates import CA_NAME, IdentityError
+from paxos_twisted.security.credential_files import CERT_DIR_NAME
 from paxos_twisted.statemachine.applications.versions import get_installed_versions
 
 

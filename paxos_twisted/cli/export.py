@@ -54,7 +54,7 @@ from paxos_twisted.common.types import Slot
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted.security.identity import check_user_name
+from paxos_twisted.security.certificates import check_user_name
 from paxos_twisted.statemachine.applications.adapter import FireTimer
 from paxos_twisted.statemachine.applications.context import TIMERS_TABLE
 from paxos_twisted.statemachine.clients.idempotency import IdempotencyStore

@@ -15,14 +15,8 @@ from typing import NamedTuple
 
 import click
 
-from paxos_twisted.admin.admin_client import (
-    MemberStatus,
-    NodeError,
-    NodeStatus,
-    NodeTlsError,
-    NodeUnreachableError,
-    fetch_statuses,
-)
+from paxos_twisted.admin.admin_client import NodeError, NodeTlsError, NodeUnreachableError, fetch_statuses
+from paxos_twisted.admin.schemas import MemberStatus, NodeStatus
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options, print_json, select_nodes
 from paxos_twisted.cli.point_in_time import format_instant

@@ -5,7 +5,8 @@ import msgspec
 from rich import box
 from rich.table import Table
 
-from paxos_twisted.admin.admin_client import AdminClient, Contender, ContenderPage
+from paxos_twisted.admin.admin_client import AdminClient
+from paxos_twisted.admin.schemas import Contender, ContenderPage
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options, post_to_any_node, print_json
 from paxos_twisted.cli.tables import print_table
 from paxos_twisted.common.sanitize import escape_control_chars

@@ -7,7 +7,8 @@ import click
 from rich import box
 from rich.table import Table
 
-from paxos_twisted.admin.admin_client import AdminClient, LogEntry, LogPage, NodeError, query_all
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, query_all
+from paxos_twisted.admin.schemas import LogEntry, LogPage
 from paxos_twisted.cli.command_line import (
     EXIT_OK,
     EXIT_UNKNOWN,

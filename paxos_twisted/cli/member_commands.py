@@ -7,17 +7,14 @@ from typing import NoReturn
 
 import click
 
-from paxos_twisted.admin.admin_client import (
-    MemberStatus,
-    NodeStatus,
-    describe_errors,
-)
+from paxos_twisted.admin.admin_client import describe_errors
 from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.admin.membership_plan import (
     ChangeRefusedError,
     MembershipStep,
     plan_membership_change,
 )
+from paxos_twisted.admin.schemas import MemberStatus, NodeStatus
 from paxos_twisted.apps.registry import BUILTIN_APPS, find_application
 from paxos_twisted.cli.command_line import (
     EXIT_CODES_HELP,

@@ -5,18 +5,14 @@ from collections.abc import Collection
 from itertools import combinations
 from typing import NoReturn
 
-from paxos_twisted.admin.admin_client import (
-    AdminClient,
-    NodeError,
-    NodeStatus,
-    fetch_statuses,
-)
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, fetch_statuses
 from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.admin.membership_plan import (
     ChangeRefusedError,
     find_latest_status,
     is_intact,
 )
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.cli.command_line import (
     EXIT_FAILED,
     EXIT_UNKNOWN,

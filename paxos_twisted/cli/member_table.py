@@ -4,12 +4,9 @@ from typing import NoReturn
 
 from rich.table import Table
 
-from paxos_twisted.admin.admin_client import (
-    MemberStatus,
-    NodeError,
-    NodeStatus,
-)
+from paxos_twisted.admin.admin_client import NodeError
 from paxos_twisted.admin.consistency_check import Statuses
+from paxos_twisted.admin.schemas import MemberStatus, NodeStatus
 from paxos_twisted.cli.command_line import (
     EXIT_OK,
     GlobalOptions,

@@ -9,7 +9,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from paxos_twisted.admin.admin_client import NodeError, NodeStatus, select_current
+from paxos_twisted.admin.admin_client import NodeError, select_current
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.common.types import NodeId, StateStatus
 from paxos_twisted.consensus.epaxos.snapshot_state import ExecutedSet
 from paxos_twisted.consensus.registry import ENGINES

@@ -27,7 +27,8 @@ from paxos_twisted.cli.prometheus_sd import configured_targets, discover_targets
 from paxos_twisted.common.bundle import RESOURCE_DIR
 from paxos_twisted.common.output_file import NamedPath, replace_file
 from paxos_twisted.config.config import Config
-from paxos_twisted.security.identity import CA_NAME, PROMETHEUS_USER, locate_credentials
+from paxos_twisted.security.certificates import CA_NAME, PROMETHEUS_USER
+from paxos_twisted.security.credential_files import locate_credentials
 
 RECORD_FILE: Final = ".paxos-monitoring.json"
 CREDENTIALS: Final = (f"{CA_NAME}.crt", f"{PROMETHEUS_USER}.crt", f"{PROMETHEUS_USER}.key")

@@ -13,7 +13,8 @@ from typing import Any, Final
 import click
 import yaml
 
-from paxos_twisted.admin.admin_client import MemberStatus, NodeError
+from paxos_twisted.admin.admin_client import NodeError
+from paxos_twisted.admin.schemas import MemberStatus
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options
 from paxos_twisted.common.output_file import NamedPath, replace_file
 from paxos_twisted.common.text_input import FileError

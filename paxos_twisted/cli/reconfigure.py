@@ -5,11 +5,9 @@ from typing import Any, NamedTuple
 
 from paxos_twisted.admin.admin_client import (
     AdminClient,
-    MemberStatus,
     NodeError,
     NodeNotListeningError,
     NodeRejectedError,
-    NodeStatus,
     describe_errors,
     fetch_statuses,
     query_all,
@@ -18,6 +16,7 @@ from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.admin.membership_plan import (
     is_intact,
 )
+from paxos_twisted.admin.schemas import MemberStatus, NodeStatus
 from paxos_twisted.cli.command_line import (
     EXIT_UNKNOWN,
     GlobalOptions,

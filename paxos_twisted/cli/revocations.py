@@ -18,9 +18,9 @@ from paxos_twisted.common.limits import REVOKED_ISSUE_TIMES_MAX
 from paxos_twisted.common.principal import NODE, OPERATOR
 from paxos_twisted.config.config import Config
 from paxos_twisted.protocol.command import UserChange
-from paxos_twisted.security.identity import (
+from paxos_twisted.security.certificates import IdentityError
+from paxos_twisted.security.credential_files import (
     REVOCATION_FILE,
-    IdentityError,
     locate_credentials,
     read_cutoffs,
     read_issue_times,

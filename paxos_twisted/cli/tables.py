@@ -9,15 +9,9 @@ from rich.segment import Segments
 from rich.table import Table
 from rich.text import Text
 
-from paxos_twisted.admin.admin_client import (
-    NodeError,
-    NodeNotListeningError,
-    NodeStatus,
-    PeerStatus,
-    find_leader,
-    select_current,
-)
+from paxos_twisted.admin.admin_client import NodeError, NodeNotListeningError, find_leader, select_current
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS, CheckResult, Verdict, is_available, is_leaderless
+from paxos_twisted.admin.schemas import NodeStatus, PeerStatus
 from paxos_twisted.common.console import make_console
 from paxos_twisted.common.types import NodeId, Role
 from paxos_twisted.consensus.engine import DiskState

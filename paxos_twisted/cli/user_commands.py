@@ -29,13 +29,8 @@ from paxos_twisted.common.output_file import replace_file
 from paxos_twisted.common.principal import NODE
 from paxos_twisted.common.time_format import format_time
 from paxos_twisted.config.config import Config
-from paxos_twisted.security.identity import (
-    DAY_S,
-    REVOCATION_FILE,
-    IdentityError,
-    locate_credentials,
-    read_revoked_nodes,
-)
+from paxos_twisted.security.certificates import DAY_S, IdentityError
+from paxos_twisted.security.credential_files import REVOCATION_FILE, locate_credentials, read_revoked_nodes
 from paxos_twisted.security.password_prompt import prompt_password
 from paxos_twisted.statemachine.known_permissions import UNKNOWN_PERMISSION
 from paxos_twisted.statemachine.users import TOKENS_MAX, hash_token

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.config.config import Config, NodeConfig
 from paxos_twisted.config.validation import is_loopback
-from paxos_twisted.security.identity import IdentityError
+from paxos_twisted.security.certificates import IdentityError
 lazy from paxos_twisted.security import ca
 
 

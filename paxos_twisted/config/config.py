@@ -38,7 +38,7 @@ from paxos_twisted.consensus.primary_backup.settings import Mode
 from paxos_twisted.consensus.primary_backup.settings import Settings as PrimaryBackupSettings
 from paxos_twisted.consensus.settings import Settings
 from paxos_twisted.protocol.command import MemberInfo
-from paxos_twisted.security.identity import CERT_DIR_NAME
+from paxos_twisted.security.credential_files import CERT_DIR_NAME
 
 ENGINE_SETTINGS: Final[dict[str, type[Settings]]] = {
     "multipaxos": Settings,

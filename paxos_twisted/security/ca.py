@@ -31,19 +31,17 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.principal import NODE, OPERATOR, RENEW_HINT, USER, Principal
-from paxos_twisted.security.cutoffs import CUTOFF_FILE, Cutoff, is_revoked
-from paxos_twisted.security.identity import (
+from paxos_twisted.security.certificates import (
     CA_NAME,
-    ISSUE_LOG_FILE,
     SERIAL_RANDOM_BITS,
     USER_NAME_PATTERN,
     IdentityError,
     check_user_name,
-    load_credentials,
     parse_trust_anchors,
-    read_cutoffs,
-    read_pem,
 )
+from paxos_twisted.security.credential_files import ISSUE_LOG_FILE, read_cutoffs, read_pem
+from paxos_twisted.security.cutoffs import CUTOFF_FILE, Cutoff, is_revoked
+from paxos_twisted.security.tls_contexts import load_credentials
 
 VALIDITY_DAYS: Final = 365
 CA_VALIDITY_DAYS: Final = 3650

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from paxos_twisted.admin.admin_client import ContenderPage
+from paxos_twisted.admin.schemas import ContenderPage
 from paxos_twisted.server.clients.events import EventSourceFactory
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 

@@ -20,7 +20,7 @@ from paxos_twisted.common.address import group_source
 from paxos_twisted.common.limits import HANDSHAKE_TIMEOUT_S
 from paxos_twisted.protocol.frames import HEADER_BYTES
 from paxos_twisted.protocol.handshake import PeerHello
-from paxos_twisted.security.identity import MEMBER_SERVER_NAME
+from paxos_twisted.security.tls_contexts import MEMBER_SERVER_NAME
 from paxos_twisted.transport.handshake_scheduler import Handshake, HandshakeScheduler, Lane, Step
 from paxos_twisted.transport.tls import HANDSHAKE_RECORD_TYPE
 

@@ -23,14 +23,9 @@ from twisted.python.failure import Failure
 from paxos_twisted.common.principal import AuthenticationError, Principal
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import HandshakeRejected
-from paxos_twisted.security.identity import (
-    ANONYMOUS,
-    Certificate,
-    Identity,
-    TlsError,
-    describe_tls_error,
-    make_etcd_context,
-)
+from paxos_twisted.security.certificates import Certificate
+from paxos_twisted.security.identity import Identity
+from paxos_twisted.security.tls_contexts import ANONYMOUS, TlsError, describe_tls_error, make_etcd_context
 
 HANDSHAKE_RECORD_TYPE: Final = b"\x16"
 """First byte of every TLS connection. Frames start with 0 and HTTP requests with a letter."""

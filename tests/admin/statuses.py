@@ -2,14 +2,8 @@
 
 from typing import Any
 
-from paxos_twisted.admin.admin_client import (
-    NodeError,
-    NodeStatus,
-    NodeUnreachableError,
-    PeerStatus,
-    SlotCounts,
-    StateHash,
-)
+from paxos_twisted.admin.admin_client import NodeError, NodeUnreachableError
+from paxos_twisted.admin.schemas import NodeStatus, PeerStatus, SlotCounts, StateHash
 from paxos_twisted.common.types import NodeId
 
 Statuses = dict[NodeId, NodeStatus | NodeError]

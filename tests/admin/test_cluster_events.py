@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from paxos_twisted.admin import cluster_events as module
-from paxos_twisted.admin.admin_client import AdminClient, NodeEvent, NodeUnreachableError
+from paxos_twisted.admin.admin_client import AdminClient, NodeUnreachableError
 from paxos_twisted.admin.cluster_events import (
     ClockOffset,
     CollectedEvents,
@@ -14,6 +14,7 @@ from paxos_twisted.admin.cluster_events import (
     measure_clock_offset,
     merge_events,
 )
+from paxos_twisted.admin.schemas import NodeEvent
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.observability.traces.trace_templates import describe_event
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from paxos_twisted.admin.admin_client import AdminClient, NodeStatus, SlotCounts, StateHash
+from paxos_twisted.admin.admin_client import AdminClient
 from paxos_twisted.admin.consistency_check import (
     CheckResult,
     Verdict,
@@ -13,6 +13,7 @@ from paxos_twisted.admin.consistency_check import (
     overall_verdict,
     wait_until_quiescent,
 )
+from paxos_twisted.admin.schemas import NodeStatus, SlotCounts, StateHash
 from paxos_twisted.common.types import NO_NODE, NodeId
 from tests.admin.statuses import UNREACHABLE, Statuses, make_status, make_statuses
 

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from paxos_twisted.admin.admin_client import MemberStatus
 from paxos_twisted.admin.membership_plan import ChangeRefusedError, MembershipStep, plan_membership_change
+from paxos_twisted.admin.schemas import MemberStatus
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.config.config import Config, parse
 from paxos_twisted.config.render import make_config

@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from paxos_twisted.admin.admin_client import AdminClient, NodeRejectedError, NodeStatus, NodeUnreachableError
+from paxos_twisted.admin.admin_client import AdminClient, NodeRejectedError, NodeUnreachableError
 from paxos_twisted.admin.occupancy import find_data
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.config.effective import render_effective
 from paxos_twisted.config.render import make_config
 from paxos_twisted.statemachine.replicated_state import ReplicatedState

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos_twisted.security.identity import load_credentials
+from paxos_twisted.security.tls_contexts import load_credentials
 from tests.cli.test_config_commands import invoke
 
 

@@ -14,7 +14,8 @@ import pytest
 from click.testing import CliRunner, Result
 from rich.console import Console
 
-from paxos_twisted.admin.admin_client import DiskStatus, MemberStatus, find_leader, select_current
+from paxos_twisted.admin.admin_client import find_leader, select_current
+from paxos_twisted.admin.schemas import DiskStatus, MemberStatus
 from paxos_twisted.cli import main, member_commands, member_statuses, reconfigure
 from paxos_twisted.cli.click_group import ProgramGroup
 from paxos_twisted.common.types import NodeId

@@ -13,7 +13,8 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-from paxos_twisted.admin.admin_client import AdminClient, NodeStatus
+from paxos_twisted.admin.admin_client import AdminClient
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.cli import main
 from paxos_twisted.cli.force_new_cluster import read_surviving_state

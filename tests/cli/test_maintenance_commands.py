@@ -11,14 +11,8 @@ import pytest
 from click.testing import CliRunner, Result
 from msgspec.structs import replace
 
-from paxos_twisted.admin.admin_client import (
-    AdminClient,
-    DiskStatus,
-    MemberStatus,
-    NodeNotListeningError,
-    NodeRejectedError,
-    NodeStatus,
-)
+from paxos_twisted.admin.admin_client import AdminClient, NodeNotListeningError, NodeRejectedError
+from paxos_twisted.admin.schemas import DiskStatus, MemberStatus, NodeStatus
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli import archive, backup_commands, main
 from paxos_twisted.cli.command_line import GlobalOptions

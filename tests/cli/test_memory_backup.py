@@ -3,7 +3,8 @@
 import msgspec
 import pytest
 
-from paxos_twisted.admin.admin_client import MemberStatus, NodeStatus, NodeUnreachableError
+from paxos_twisted.admin.admin_client import NodeUnreachableError
+from paxos_twisted.admin.schemas import MemberStatus, NodeStatus
 from paxos_twisted.cli.memory_backup import find_memory_source
 from paxos_twisted.common.types import StateStatus
 

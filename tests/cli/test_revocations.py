@@ -18,8 +18,9 @@ from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.records import VoteRecord
 from paxos_twisted.protocol.command import UserChange
 from paxos_twisted.security.ca import issue_certificates
+from paxos_twisted.security.certificates import Certificate
 from paxos_twisted.security.cutoffs import Cutoff, format_cutoffs, parse_cutoffs
-from paxos_twisted.security.identity import Certificate, Identity
+from paxos_twisted.security.identity import Identity
 from paxos_twisted.storage.backup import BackupHeader, stream_backup
 from paxos_twisted.storage.verify import open_log, verify_store
 from tests.storage.test_archive import START_MS, FakeNode, corrupt_file

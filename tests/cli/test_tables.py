@@ -5,16 +5,9 @@ import io
 import pytest
 from rich.console import Console, RenderableType
 
-from paxos_twisted.admin.admin_client import (
-    DiskStatus,
-    NodeError,
-    NodeNotListeningError,
-    NodeStatus,
-    NodeUnreachableError,
-    PeerStatus,
-    SlotCounts,
-)
+from paxos_twisted.admin.admin_client import NodeError, NodeNotListeningError, NodeUnreachableError
 from paxos_twisted.admin.consistency_check import CheckResult, Verdict
+from paxos_twisted.admin.schemas import DiskStatus, NodeStatus, PeerStatus, SlotCounts
 from paxos_twisted.cli.tables import format_elapsed, format_size, render_checks, render_cluster_status
 from paxos_twisted.common.types import NodeId
 from tests.admin.statuses import UNREACHABLE, Statuses, make_status, make_statuses

@@ -48,6 +48,7 @@ ALLOWED_USES = {
     ("paxos_twisted/security/ca.py", "time.time_ns"): "certificate validity periods",
     ("paxos_twisted/security/ca.py", "datetime.now"): "certificate renewal",
     ("paxos_twisted/security/identity.py", "time.time"): "certificate expiry",
+    ("paxos_twisted/security/tls_contexts.py", "time.time"): "certificate expiry",
     ("paxos_twisted/cli/certificate_commands.py", "datetime.now"): "displays remaining validity",
     ("paxos_twisted/cli/revocations.py", "time.time_ns"): "revocation timestamps",
     ("paxos_twisted/cli/archive.py", "time.time_ns"): "archive timestamps",

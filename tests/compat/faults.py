@@ -7,7 +7,8 @@ from contextlib import suppress
 from threading import Timer
 from typing import Final
 
-from paxos_twisted.admin.admin_client import NodeError, NodeStatus
+from paxos_twisted.admin.admin_client import NodeError
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.local import maintenance
 from paxos_twisted_lab.local.cluster import LocalCluster

@@ -16,7 +16,7 @@ from urllib.error import HTTPError
 import pytest
 
 from benchmarks.systems.daemons import Daemons
-from paxos_twisted.security.identity import load_credentials
+from paxos_twisted.security.tls_contexts import load_credentials
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.ports import allocate_ports
 from tests.compat.helpers import TIMEOUT_S, add_user, fetch_json, get_tls_files, is_healthy, list_endpoints, open_url

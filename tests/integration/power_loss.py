@@ -30,8 +30,9 @@ import twisted.internet.epollreactor  # noqa: F401 - preloaded for the nodes and
 import yaml
 
 import paxos_twisted.server.service  # noqa: F401 - preloaded for the nodes
-from paxos_twisted.admin.admin_client import NodeStatus, fetch_statuses, make_admin_clients
+from paxos_twisted.admin.admin_client import fetch_statuses, make_admin_clients
 from paxos_twisted.admin.consistency_check import wait_until_quiescent
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.cli.main import cli as paxosctl
 from paxos_twisted.cli.point_in_time import ArchiveReplayer, read_backup
 from paxos_twisted.common.portability import die_with_parent

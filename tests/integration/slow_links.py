@@ -19,7 +19,8 @@ from typing import Any, Final, NamedTuple
 from benchmarks.clusters import run_system
 from benchmarks.hosts import VirtualHosts
 from benchmarks.systems.paxos_cluster import PaxosTwisted
-from paxos_twisted.admin.admin_client import NodeStatus, fetch_statuses
+from paxos_twisted.admin.admin_client import fetch_statuses
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.config.config import ENGINE_SETTINGS
 from paxos_twisted_client import connect
 

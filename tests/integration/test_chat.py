@@ -9,7 +9,7 @@ from pathlib import Path
 import pexpect
 import pytest
 
-from paxos_twisted.admin.admin_client import NodeStatus
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.local import maintenance
 from paxos_twisted_lab.local.client_runs import ClientProcess

@@ -19,7 +19,8 @@ import pytest
 from rich.console import Console
 
 from paxos_twisted import __version__
-from paxos_twisted.admin.admin_client import NodeStatus, NodeUnreachableError, find_leader
+from paxos_twisted.admin.admin_client import NodeUnreachableError, find_leader
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.cli.watch import TraceMerger, TracePrinter
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.local.cluster import EXITED, PAUSED, RUNNING, ClusterError, LocalCluster

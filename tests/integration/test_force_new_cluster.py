@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos_twisted.admin.admin_client import NodeStatus
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.storage.directory import create

@@ -6,7 +6,7 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
-from paxos_twisted.admin.admin_client import NodeStatus
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.storage.directory import create
 from paxos_twisted_client import OutcomeUnknownError, UnavailableError, connect

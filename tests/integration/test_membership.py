@@ -14,10 +14,10 @@ from paxos_twisted.admin.admin_client import (
     AdminClient,
     NodeError,
     NodeRejectedError,
-    NodeStatus,
     fetch_statuses,
     make_admin_clients,
 )
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import load
 from paxos_twisted.security.identity import Identity, make_token_identity

@@ -19,7 +19,7 @@ import pytest
 import yaml
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.security.identity import load_credentials
+from paxos_twisted.security.tls_contexts import load_credentials
 from paxos_twisted_client import connect
 from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.cluster_tools import check_output, run

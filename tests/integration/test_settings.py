@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos_twisted.admin.admin_client import NodeStatus
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.storage.directory import create
 from paxos_twisted_client import RejectedError, connect

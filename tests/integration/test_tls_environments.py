@@ -12,7 +12,8 @@ import grpc
 import pytest
 
 from paxos_twisted.admin.admin_client import AdminClient
-from paxos_twisted.security.identity import DAY_S, make_token_identity
+from paxos_twisted.security.certificates import DAY_S
+from paxos_twisted.security.identity import make_token_identity
 from paxos_twisted.statemachine.users import hash_token
 from paxos_twisted_client import connect
 from paxos_twisted_lab.local.cluster import LocalCluster

@@ -17,8 +17,8 @@ from twisted.internet.defer import maybeDeferred
 
 import paxos_twisted
 import paxos_twisted_lab
-from paxos_twisted.admin.admin_client import SlotCounts
 from paxos_twisted.admin.consistency_check import CheckResult, Verdict, check_consistency
+from paxos_twisted.admin.schemas import SlotCounts
 from paxos_twisted_lab.commands.runner import run_experiment
 from paxos_twisted_lab.experiments import auction, chat, checkers, epaxos_examples, soak
 from paxos_twisted_lab.experiments.scripting import Reporter

@@ -24,7 +24,8 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.observability.logs import BURST
 from paxos_twisted.security.ca import issue_certificates
-from paxos_twisted.security.identity import DAY_S, Identity, make_token_identity
+from paxos_twisted.security.certificates import DAY_S
+from paxos_twisted.security.identity import Identity, make_token_identity
 from paxos_twisted.statemachine.users import hash_token
 from paxos_twisted_client import RejectedError, connect
 from paxos_twisted_client.core.timeouts import Timeouts

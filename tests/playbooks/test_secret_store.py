@@ -10,7 +10,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from paxos_twisted.security import ca
-from paxos_twisted.security.identity import IdentityError, read_cutoffs, read_revoked_nodes
+from paxos_twisted.security.certificates import IdentityError
+from paxos_twisted.security.credential_files import read_cutoffs, read_revoked_nodes
 from tests.playbooks.test_inventory_checks import load_module
 from tests.playbooks.test_playbooks import ANSIBLE
 

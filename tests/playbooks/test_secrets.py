@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 
 from paxos_twisted.security.ca import issue_certificates
-from paxos_twisted.security.identity import IdentityError, load_credentials
+from paxos_twisted.security.certificates import IdentityError
+from paxos_twisted.security.tls_contexts import load_credentials
 from tests.playbooks.test_playbooks import find_program, run
 
 pytestmark = pytest.mark.ansible

@@ -7,7 +7,10 @@ from pathlib import Path
 import pytest
 
 from paxos_twisted.security.ca import check_key_pairs, issue_certificates, list_certificates
-from paxos_twisted.security.identity import IdentityError, load_client_identity, load_credentials, read_issue_times
+from paxos_twisted.security.certificates import IdentityError
+from paxos_twisted.security.credential_files import read_issue_times
+from paxos_twisted.security.identity import load_client_identity
+from paxos_twisted.security.tls_contexts import load_credentials
 
 
 @pytest.fixture

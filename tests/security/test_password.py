@@ -9,7 +9,7 @@ import pytest
 
 from paxos_twisted.cli.command_line import post_to_any_node
 from paxos_twisted.security import password
-from paxos_twisted.security.identity import load_credentials
+from paxos_twisted.security.tls_contexts import load_credentials
 from paxos_twisted.statemachine.users import hash_token
 from paxos_twisted_lab.local.cluster import LocalCluster
 

@@ -46,7 +46,8 @@ from paxos_twisted.protocol.handshake import PeerHello
 from paxos_twisted.protocol.json_lines import to_json_line
 from paxos_twisted.replica.catch_up.state_transfer import TransferMessage
 from paxos_twisted.security.ca import issue_certificates
-from paxos_twisted.security.identity import ANONYMOUS, Identity, get_node_cert_path
+from paxos_twisted.security.identity import Identity, get_node_cert_path
+from paxos_twisted.security.tls_contexts import ANONYMOUS
 from paxos_twisted.server.net.handshake import HandshakeError, decode_hello
 from paxos_twisted.server.service import make_node
 from paxos_twisted.server.web.authorization import ACTION_PERMISSIONS

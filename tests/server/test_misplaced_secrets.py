@@ -22,7 +22,7 @@ from paxos_twisted.config.render import make_config
 from paxos_twisted.observability.logs import LogFormatter
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION
-from paxos_twisted.security.identity import ANONYMOUS
+from paxos_twisted.security.tls_contexts import ANONYMOUS
 from paxos_twisted.server.etcd import pb
 from paxos_twisted.server.web.authorization import ACTION_PERMISSIONS
 from paxos_twisted.statemachine.users import hash_token

@@ -12,7 +12,9 @@ from typing import Any
 
 import pytest
 
-from paxos_twisted.security.identity import Identity, IdentityError, _make_server_context
+from paxos_twisted.security.certificates import IdentityError
+from paxos_twisted.security.identity import Identity
+from paxos_twisted.security.tls_contexts import _make_server_context
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.net.handshake import LocalNode
 from paxos_twisted.statemachine.replicated_state import ReplicatedState

@@ -14,7 +14,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from paxos_twisted.security import identity
 from paxos_twisted.security.ca import issue_certificates, list_certificates
-from paxos_twisted.security.identity import Identity, IdentityError, load_client_identity, load_credentials
+from paxos_twisted.security.certificates import IdentityError
+from paxos_twisted.security.identity import Identity, load_client_identity
+from paxos_twisted.security.tls_contexts import load_credentials
 from paxos_twisted.transport.tls import TlsClientFactory, TlsServerFactory
 from tests.transport.test_tls import SECRET, Loopback, make_protocol
 

@@ -21,15 +21,9 @@ from twisted.python.failure import Failure
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.security import ca, identity
 from paxos_twisted.security.ca import issue_certificates
-from paxos_twisted.security.identity import (
-    Certificate,
-    Identity,
-    IdentityError,
-    TlsError,
-    get_node_cert_path,
-    load_client_identity,
-    load_credentials,
-)
+from paxos_twisted.security.certificates import Certificate, IdentityError
+from paxos_twisted.security.identity import Identity, get_node_cert_path, load_client_identity
+from paxos_twisted.security.tls_contexts import TlsError, load_credentials
 from paxos_twisted.server.net.handshake import LocalNode
 from paxos_twisted.transport.tls import (
     AlpnServerFactory,

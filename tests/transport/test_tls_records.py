@@ -14,7 +14,8 @@ from twisted.python.failure import Failure
 
 from paxos_twisted.common.limits import HTTP_BODY_BYTES_MAX
 from paxos_twisted.security.ca import issue_certificates
-from paxos_twisted.security.identity import Identity, load_credentials
+from paxos_twisted.security.identity import Identity
+from paxos_twisted.security.tls_contexts import load_credentials
 from paxos_twisted.transport.tls import OptionalTlsServerFactory, TlsServerFactory
 from tests.transport.test_tls import MemoryTransport, make_protocol
 

@@ -28,7 +28,8 @@ from ansible_collections.paxos.twisted.plugins.plugin_utils.services import BUIL
 from ansible.plugins.action import ActionBase
 from paxos_twisted.common.principal import NODE
 from paxos_twisted.common.text_input import decode_text
-from paxos_twisted.security.identity import ISSUE_LOG_FILE, parse_trust_anchors
+from paxos_twisted.security.certificates import parse_trust_anchors
+from paxos_twisted.security.credential_files import ISSUE_LOG_FILE
 
 OPTIONS = {
     "directory": {"type": "path", "required": True},

@@ -19,8 +19,9 @@ from ansible_collections.paxos.twisted.plugins.plugin_utils.secret_store import 
 
 from ansible.plugins.action import ActionBase
 from paxos_twisted.common.principal import NODE
+from paxos_twisted.security.certificates import IdentityError
+from paxos_twisted.security.credential_files import REVOCATION_FILE
 from paxos_twisted.security.cutoffs import CUTOFF_FILE, Cutoff, format_cutoffs, merge_cutoffs, parse_cutoffs
-from paxos_twisted.security.identity import REVOCATION_FILE, IdentityError
 
 OPTIONS = {
     "directory": {"type": "path", "required": True},

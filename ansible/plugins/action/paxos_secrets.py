@@ -44,14 +44,10 @@ from ansible_collections.paxos.twisted.plugins.plugin_utils.services import BUIL
 from ansible.plugins.action import ActionBase
 from paxos_twisted.common.principal import NODE, USER
 from paxos_twisted.security.ca import MissingAuthorityError, issue_certificates, write_atomically
+from paxos_twisted.security.certificates import IdentityError
+from paxos_twisted.security.credential_files import ISSUE_LOG_FILE, REVOCATION_FILE, read_issue_times
 from paxos_twisted.security.cutoffs import CUTOFF_FILE, is_revoked
-from paxos_twisted.security.identity import (
-    ISSUE_LOG_FILE,
-    REVOCATION_FILE,
-    IdentityError,
-    load_credentials,
-    read_issue_times,
-)
+from paxos_twisted.security.tls_contexts import load_credentials
 
 OPTIONS = {
     "directory": {"type": "path", "required": True},

@@ -18,8 +18,9 @@ from ansible.errors import AnsibleError
 from ansible.parsing.vault import VaultLib, is_encrypted, parse_vaulttext_envelope
 
 from paxos_twisted.security.ca import write_atomically
+from paxos_twisted.security.certificates import IdentityError
+from paxos_twisted.security.credential_files import ISSUE_LOG_FILE, REVOCATION_FILE
 from paxos_twisted.security.cutoffs import CUTOFF_FILE
-from paxos_twisted.security.identity import ISSUE_LOG_FILE, REVOCATION_FILE, IdentityError
 
 AUTHORITY_FILES: Final = ("ca.crt", "ca.key", ISSUE_LOG_FILE, REVOCATION_FILE, CUTOFF_FILE)
 SECRET_PATTERNS: Final = ("*.key", "*-password")

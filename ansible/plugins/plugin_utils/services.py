@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, Final, TypedDict
 
 from paxos_twisted.common.principal import OPERATOR
-from paxos_twisted.security.identity import PROMETHEUS_USER, USER_NAME_PATTERN
+from paxos_twisted.security.certificates import PROMETHEUS_USER, USER_NAME_PATTERN
 
 BUILT_IN_USERS: Final = (OPERATOR, PROMETHEUS_USER)
 

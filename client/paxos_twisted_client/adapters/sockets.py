@@ -13,7 +13,9 @@ from paxos_twisted.common.address_race import AddressRace
 from paxos_twisted.common.principal import AuthenticationError, Principal
 from paxos_twisted.common.resolver import LookupResult, look_up, resolve_async
 from paxos_twisted.common.socket_errors import describe_connect_errno
-from paxos_twisted.security.identity import Certificate, Identity, describe_tls_error
+from paxos_twisted.security.certificates import Certificate
+from paxos_twisted.security.identity import Identity
+from paxos_twisted.security.tls_contexts import describe_tls_error
 from paxos_twisted_client.core.interfaces import Timer, TransportObserver
 
 BUFFER_BYTES: Final = 64 * 1024

@@ -18,7 +18,8 @@ from twisted.python.failure import Failure
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.clock import boot_time_ns
 from paxos_twisted.common.principal import Principal
-from paxos_twisted.security.identity import Identity, TlsError
+from paxos_twisted.security.identity import Identity
+from paxos_twisted.security.tls_contexts import TlsError
 from paxos_twisted.transport.errors import describe_network_error
 from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_client.core.executor import Call, RequestExecutor

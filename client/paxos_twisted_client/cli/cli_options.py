@@ -18,14 +18,9 @@ from paxos_twisted.common.text_input import FileError
 from paxos_twisted.common.user_path import UserPath
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, AmbiguousClusterError, find_config
 from paxos_twisted.protocol.client import ANY_STALENESS
-from paxos_twisted.security.identity import (
-    CERT_DIR_NAME,
-    Identity,
-    IdentityError,
-    check_user_name,
-    load_client_identity,
-    make_token_identity,
-)
+from paxos_twisted.security.certificates import IdentityError, check_user_name
+from paxos_twisted.security.credential_files import CERT_DIR_NAME
+from paxos_twisted.security.identity import Identity, load_client_identity, make_token_identity
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.limits import ADDRESSES_MAX
 lazy from paxos_twisted.config.source import read_source

@@ -34,7 +34,7 @@ lazy from paxos_twisted.common.console import make_console
 lazy from paxos_twisted.config.config import Config, ConfigError, load
 lazy from paxos_twisted.config.discovery import LOCAL_DIRECTORY
 lazy from paxos_twisted.config.render import ServiceKeys, choose_engine
-lazy from paxos_twisted.security.identity import IdentityError
+lazy from paxos_twisted.security.certificates import IdentityError
 lazy from paxos_twisted_lab.local.cluster import (
     CONFIG_FILE,
     EXITED,

@@ -15,8 +15,8 @@ from rich.rule import Rule
 from rich.table import Table
 from rich.text import Text
 
-from paxos_twisted.admin.admin_client import NodeEvent
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS, CheckResult, Statuses
+from paxos_twisted.admin.schemas import NodeEvent
 from paxos_twisted.cli.tables import VERDICT_STYLES, format_elapsed, render_checks, render_cluster_status
 from paxos_twisted.observability.traces.trace_templates import describe_event
 from paxos_twisted_client.cli.benchmark.latency_table import LatencyTable

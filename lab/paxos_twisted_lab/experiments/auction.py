@@ -6,8 +6,9 @@ from typing import Any, Final
 import msgspec
 from twisted.internet.threads import deferToThread
 
-from paxos_twisted.admin.admin_client import NodeStatus, find_leader
+from paxos_twisted.admin.admin_client import find_leader
 from paxos_twisted.admin.consistency_check import CheckResult, Verdict
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.experiments.scripting import STATUS_POLL_INTERVAL_S, CheckFailedError, Experiment
 from paxos_twisted_lab.local.client_runs import ClientProcess

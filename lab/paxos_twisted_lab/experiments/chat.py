@@ -6,8 +6,8 @@ Each node writes the commands that it applies to a log file. At the end, the log
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from paxos_twisted.admin.admin_client import NodeStatus
 from paxos_twisted.admin.consistency_check import CheckResult, Verdict
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.apps.chat.generator import ChatOpGenerator
 from paxos_twisted.apps.chat.operations import Post
 from paxos_twisted.apps.generator import WorkloadProfile

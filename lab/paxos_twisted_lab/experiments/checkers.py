@@ -7,8 +7,8 @@ import math
 from collections.abc import Collection
 from typing import NamedTuple
 
-from paxos_twisted.admin.admin_client import NodeStatus
 from paxos_twisted.admin.consistency_check import CheckResult, Statuses, Verdict
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.verdict import Outcome
 from paxos_twisted.statemachine.optional import has_deadlines

@@ -15,8 +15,8 @@ is the first instance of node 4. A fast quorum consists of the command leader an
 from random import Random
 from typing import Final
 
-from paxos_twisted.admin.admin_client import NodeStatus
 from paxos_twisted.admin.consistency_check import CheckResult, Verdict
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.apps.kv.json import format_bytes
 from paxos_twisted.apps.kv.state_machine import Get, Put, Value
 from paxos_twisted.common.types import NodeId

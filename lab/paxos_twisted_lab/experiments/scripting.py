@@ -20,7 +20,7 @@ from typing import Any, Final
 lazy from twisted.internet import task
 lazy from twisted.internet.defer import Deferred
 
-from paxos_twisted.admin.admin_client import NodeStatus, find_leader
+from paxos_twisted.admin.admin_client import find_leader
 from paxos_twisted.admin.consistency_check import (
     LEADERLESS_ENGINES,
     CheckResult,
@@ -30,6 +30,7 @@ from paxos_twisted.admin.consistency_check import (
     is_quiescent,
     overall_verdict,
 )
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.time_format import format_time
 from paxos_twisted.common.types import NodeId

@@ -15,8 +15,9 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
 from paxos_twisted import __version__
-from paxos_twisted.admin.admin_client import AdminClient, NodeStatus
+from paxos_twisted.admin.admin_client import AdminClient
 from paxos_twisted.admin.consistency_check import Statuses
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted_lab.harness.backend import ClusterError

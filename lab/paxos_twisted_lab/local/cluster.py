@@ -24,20 +24,20 @@ from typing import Final, Self, Unpack
 
 from paxos_twisted.admin.admin_client import (
     NodeError,
-    NodeStatus,
     NodeUnreachableError,
     fetch_statuses,
     find_leader,
     make_admin_clients,
 )
 from paxos_twisted.admin.consistency_check import is_available
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.common.limits import ADMIN_TIMEOUT_S
 from paxos_twisted.common.ownership import check_not_planted
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import load, make_config
 from paxos_twisted.config.render import ETCD_PORT_OFFSET, HTTP_PORT_OFFSET, ServiceKeys, is_lab_auction
-from paxos_twisted.security.identity import CERT_DIR_NAME as CERTS
+from paxos_twisted.security.credential_files import CERT_DIR_NAME as CERTS
 from paxos_twisted.storage.directory import bootstrap
 from paxos_twisted.storage.directory import create as create_data_directory
 from paxos_twisted.storage.errors import StoreError

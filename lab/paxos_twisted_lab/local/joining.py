@@ -12,8 +12,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from paxos_twisted.admin.admin_client import NodeStatus, find_leader
+from paxos_twisted.admin.admin_client import find_leader
 from paxos_twisted.admin.membership_plan import ChangeRefusedError, find_latest_status
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import NODES_MAX
 from paxos_twisted.common.types import NodeId, Role

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from paxos_twisted.admin.admin_client import NodeStatus
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.common.limits import ADMIN_TIMEOUT_S
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, load

@@ -9,8 +9,9 @@ import msgspec
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
-from paxos_twisted.admin.admin_client import NodeStatus, select_current
+from paxos_twisted.admin.admin_client import select_current
 from paxos_twisted.admin.consistency_check import is_available
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.common.types import NO_SLOT
 from paxos_twisted.config.config import Config

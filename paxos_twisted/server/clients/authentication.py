@@ -15,7 +15,8 @@ from twisted.internet.interfaces import IReactorTime
 from paxos_twisted.common.limits import FAILED_LOGINS_MAX, USERS_MAX
 from paxos_twisted.common.principal import AuthenticationError, Principal
 from paxos_twisted.common.time_format import format_time
-from paxos_twisted.security.identity import ANONYMOUS, Identity
+from paxos_twisted.security.identity import Identity
+from paxos_twisted.security.tls_contexts import ANONYMOUS
 from paxos_twisted.statemachine.users import UserTable, hash_token
 
 LOCKOUT_WINDOW_S: Final = 60.0

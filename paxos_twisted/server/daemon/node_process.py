@@ -17,7 +17,7 @@ from twisted.logger import Logger
 from paxos_twisted.common.nonblocking_output import flush_all_writers
 from paxos_twisted.common.process import EXIT_FAILED, EXIT_USAGE, exit_with_failure, raise_fd_limit
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.security.identity import IdentityError
+from paxos_twisted.security.certificates import IdentityError
 from paxos_twisted.server.daemon import signals
 from paxos_twisted.server.daemon.log_output import LogFile
 from paxos_twisted.server.daemon.startup_report import StartupReport

@@ -5,7 +5,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeStatus, fetch_statuses
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, fetch_statuses
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.format_version import OLDEST_FORMAT, describe_incompatibility

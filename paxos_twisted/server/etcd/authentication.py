@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from paxos_twisted.apps.etcd.errors import Code
 from paxos_twisted.apps.etcd.operations import Failure
 from paxos_twisted.common.principal import AuthenticationError
-from paxos_twisted.security.identity import ANONYMOUS
+from paxos_twisted.security.tls_contexts import ANONYMOUS
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.etcd import failures
 from paxos_twisted.server.etcd.calls import Call

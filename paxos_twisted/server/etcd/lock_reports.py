@@ -6,7 +6,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from paxos_twisted.admin.admin_client import Contender, ContenderPage
+from paxos_twisted.admin.schemas import Contender, ContenderPage
 from paxos_twisted.apps.etcd.locks import describe_contender, find_lock_name
 from paxos_twisted.apps.etcd.state_machine import Etcd
 from paxos_twisted.statemachine.replicated_state import ReplicatedState

@@ -19,7 +19,7 @@ from paxos_twisted.common.principal import Principal
 from paxos_twisted.protocol.client import ProtocolError
 from paxos_twisted.protocol.frames import HEADER_BYTES, FrameError, FrameReader
 from paxos_twisted.protocol.json_lines import JSON_LINES_PREFIX, JsonLineReader, to_json_line
-from paxos_twisted.security.identity import TlsError
+from paxos_twisted.security.tls_contexts import TlsError
 from paxos_twisted.server.net.connection_limits import MEMORY_CHECK_INTERVAL_BYTES, ConnectionLru
 from paxos_twisted.server.net.connections import ConnectionRegistry
 from paxos_twisted.transport.interfaces import IStreamTransport

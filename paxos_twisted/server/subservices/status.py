@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 import paxos_twisted
-from paxos_twisted.admin.admin_client import MemberStatus, SettingsStatus
+from paxos_twisted.admin.schemas import MemberStatus, SettingsStatus
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, Role
 from paxos_twisted.config.config import Config

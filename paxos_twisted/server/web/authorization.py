@@ -7,12 +7,13 @@ from typing import Any, Final, get_args, get_type_hints
 import msgspec
 from twisted.logger import Logger
 
-from paxos_twisted.admin.admin_client import MemberStatus
+from paxos_twisted.admin.schemas import MemberStatus
 from paxos_twisted.common.principal import NODE, OPERATOR, USER, AuthenticationError, Principal
 from paxos_twisted.common.sanitize import escape_control_chars, redact_tokens
 from paxos_twisted.protocol.command import ApplicationVersion, UserChange
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.security.identity import ANONYMOUS, PROMETHEUS_USER
+from paxos_twisted.security.certificates import PROMETHEUS_USER
+from paxos_twisted.security.tls_contexts import ANONYMOUS
 from paxos_twisted.server.epoch.assemble import NodeComponents
 from paxos_twisted.server.web.audit import ACCEPTED_OUTCOMES, AuditEntry, AuditLog
 from paxos_twisted.server.web.http import READ_ACTION, CatchUp

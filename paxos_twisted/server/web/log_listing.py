@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 from zlib import crc32
 
-from paxos_twisted.admin.admin_client import LogEntry, LogPage
+from paxos_twisted.admin.schemas import LogEntry, LogPage
 from paxos_twisted.common.types import NO_CLIENT, Slot
 from paxos_twisted.consensus.base.base_replica import LogReplica
 from paxos_twisted.observability.traces.trace_formatter import AnyCommand, describe_command

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from paxos_twisted.admin.admin_client import NodeStatus, SlotCounts
 from paxos_twisted.admin.consistency_check import CheckResult, Statuses
+from paxos_twisted.admin.schemas import NodeStatus, SlotCounts
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted_lab.experiments.checkers import (
     CommandCounts,

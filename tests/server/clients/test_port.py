@@ -47,7 +47,7 @@ from paxos_twisted.protocol.client import (
 from paxos_twisted.protocol.command import NOOP, Command, Rejection, UserChange
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientWelcome, HandshakeRejected, UserWelcome
-from paxos_twisted.security.identity import ANONYMOUS
+from paxos_twisted.security.tls_contexts import ANONYMOUS
 from paxos_twisted.server.clients.admission import DECODE_BYTES_PER_COST, FRAMES_PER_TURN_MAX, LEADER_WAIT_TIMEOUT_S
 from paxos_twisted.server.clients.availability import RETRY_AFTER_MS, DrainCause
 from paxos_twisted.server.clients.port import KEEPALIVE_INTERVAL_S

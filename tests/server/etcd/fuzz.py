@@ -9,7 +9,7 @@ from typing import Any
 
 from google.protobuf import json_format
 
-from paxos_twisted.security.identity import ANONYMOUS
+from paxos_twisted.security.tls_contexts import ANONYMOUS
 from paxos_twisted.server.etcd.schema import METHODS
 from tests.server.etcd import wire
 

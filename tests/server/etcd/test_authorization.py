@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 
 from paxos_twisted.apps.etcd.permissions import format_permission
 from paxos_twisted.protocol.command import UserChange
-from paxos_twisted.security.identity import ANONYMOUS
+from paxos_twisted.security.tls_contexts import ANONYMOUS
 from paxos_twisted.server.etcd.schema import METHODS, Method
 from paxos_twisted.statemachine.users import hash_token, implies
 from tests.server.etcd.clients import METHODS_BY_NAME

@@ -15,7 +15,7 @@ from twisted.logger import capturedLogs
 from wsproto.events import CloseConnection, Ping, Pong, TextMessage
 
 from paxos_twisted.apps.etcd.errors import Code, RpcError
-from paxos_twisted.security.identity import ANONYMOUS
+from paxos_twisted.security.tls_contexts import ANONYMOUS
 from paxos_twisted.server.etcd import api, pb
 from paxos_twisted.server.etcd.transports import connection, http2, pacer, server_call
 from paxos_twisted.server.etcd.transports.authority import AuthorityFilter

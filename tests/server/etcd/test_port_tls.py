@@ -19,7 +19,7 @@ from paxos_twisted.common.principal import USER, Principal
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.protocol.command import UserChange
 from paxos_twisted.security.ca import issue_certificates
-from paxos_twisted.security.identity import ANONYMOUS
+from paxos_twisted.security.tls_contexts import ANONYMOUS
 from paxos_twisted.server.etcd import pb
 from paxos_twisted.server.etcd.transports.gateway import GatewaySession
 from paxos_twisted.statemachine.users import hash_token

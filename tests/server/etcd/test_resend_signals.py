@@ -7,7 +7,7 @@ import pytest
 
 from paxos_twisted.apps.etcd.errors import Code
 from paxos_twisted.protocol.command import UserChange
-from paxos_twisted.security.identity import ANONYMOUS
+from paxos_twisted.security.tls_contexts import ANONYMOUS
 from paxos_twisted.server.etcd import failures, pb
 from paxos_twisted.server.etcd.transports import http2, server_call
 from paxos_twisted.statemachine.users import hash_token

@@ -16,7 +16,7 @@ from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.protocol.command import MemberInfo, UserChange
 from paxos_twisted.replica.catch_up.log_tail import LogTail
-from paxos_twisted.security.identity import ANONYMOUS
+from paxos_twisted.security.tls_contexts import ANONYMOUS
 from paxos_twisted.server.web.audit import AuditLog
 from paxos_twisted.server.web.authorization import ARCHIVE_GRACE_MS, Authorizer
 from paxos_twisted.server.web.http import AccessPolicy, SiteInfo, make_site

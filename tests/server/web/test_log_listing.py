@@ -9,7 +9,8 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-from paxos_twisted.admin.admin_client import AdminClient, LogEntry, LogPage, NodeUnreachableError
+from paxos_twisted.admin.admin_client import AdminClient, NodeUnreachableError
+from paxos_twisted.admin.schemas import LogEntry, LogPage
 from paxos_twisted.cli.main import cli
 from paxos_twisted.config.render import make_config
 from paxos_twisted.consensus.registry import ENGINES

@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from paxos_twisted.admin.admin_client import NodeStatus
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.apps.kv.state_machine import Get, KeyValueStore, Put, Stored
 from paxos_twisted.cli.member_statuses import find_application_upgrade as _find_application_upgrade
 from paxos_twisted.common.format_version import LATEST_FORMAT

@@ -12,8 +12,10 @@ from functools import lru_cache
 from typing import Any, Final
 
 from paxos_twisted.common.principal import USER, AuthenticationError, Principal
-from paxos_twisted.security.identity import PROMETHEUS_USER, Certificate, Identity, make_etcd_context
+from paxos_twisted.security.certificates import PROMETHEUS_USER, Certificate
+from paxos_twisted.security.identity import Identity
 from paxos_twisted.security.self_signed import make_self_signed_pem
+from paxos_twisted.security.tls_contexts import make_etcd_context
 from paxos_twisted.transport.tls import CertifiedServerProtocol, TlsServerFactory, encode_http_rejection
 
 REJECTION: Final = f"this port requires HTTPS and the certificate of the user {PROMETHEUS_USER}"

@@ -14,8 +14,9 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from paxos_twisted import __version__
-from paxos_twisted.admin.admin_client import NodeError, NodeNotListeningError, NodeStatus, NodeUnreachableError
+from paxos_twisted.admin.admin_client import NodeError, NodeNotListeningError, NodeUnreachableError
 from paxos_twisted.admin.consistency_check import Statuses
+from paxos_twisted.admin.schemas import NodeStatus
 from paxos_twisted.checker.failover.model import Event
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.types import NodeId

@@ -10,7 +10,7 @@ from zope.interface import implementer
 
 from paxos_twisted.common.limits import CLIENT_TCP_USER_TIMEOUT_S, HANDSHAKE_TIMEOUT_S, LINGER_S
 from paxos_twisted.common.principal import Principal
-from paxos_twisted.security.identity import TlsError
+from paxos_twisted.security.tls_contexts import TlsError
 from paxos_twisted.server.etcd.calls import Call
 from paxos_twisted.server.etcd.scheduler import StepScheduler
 from paxos_twisted.server.net.connection_limits import MEMORY_CHECK_INTERVAL_BYTES, ConnectionLru
