@@ -27,6 +27,7 @@ def load_module(path: Path) -> Any:
 
 
 paxos = load_module(ANSIBLE / "plugins/filter" / "paxos.py")
+inventory_checks = load_module(ANSIBLE / "plugins/plugin_utils/inventory_checks.py")
 
 
 def make_host(address: str, node_id: int | None = None, **variables: Any) -> dict[str, Any]:
@@ -54,7 +55,7 @@ def test_host_name_validation_matches_nodes(name: str) -> None:
         is_valid = True
     except ValueError:
         is_valid = False
-    assert bool(paxos._is_ip(name) or paxos.HOST_NAME.fullmatch(name)) is is_valid
+    assert bool(inventory_checks._is_ip(name) or inventory_checks.HOST_NAME.fullmatch(name)) is is_valid
 
 
 HOSTS = {
@@ -70,7 +71,7 @@ def find_ports(facts: dict[str, Any] | None = None, **variables: Any) -> dict[st
     """Return the ports of a host, given changes to the facts of a fresh host without root."""
     facts = {"config": "", "base_port": None, "user": "ann", "use_packages": {}} | (facts or {})
     host = paxos.cluster_hosts({"one": {"cluster_machine": {"facts": facts}, **variables}}, ["one"])["one"]
-    return {kind: port for kind, port in host.items() if kind in paxos.PORTS}
+    return {kind: port for kind, port in host.items() if kind in inventory_checks.PORTS}
 
 
 def test_port_override_applies_to_one_host() -> None:

@@ -92,7 +92,9 @@ def test_defaults_match_argument_specs(role: str) -> None:
 def test_documented_variables_are_prefixed_and_used(role: str) -> None:
     texts = "".join(path.read_text() for path in ANSIBLE.rglob("*.yml") if path.name != "argument_specs.yml")
     texts += "".join(path.read_text() for path in ANSIBLE.rglob("*.j2"))
-    texts += "".join(path.read_text() for path in (ANSIBLE / "plugins/filter").glob("*.py"))
+    texts += "".join(
+        path.read_text() for name in ("filter", "plugin_utils") for path in (ANSIBLE / "plugins" / name).glob("*.py")
+    )
     for name, option in role_options(role).items():
         assert name.startswith(f"{role}_") and option["description"]
         assert re.search(rf"\b{name}\b", texts), f"{name} is described but used nowhere"
@@ -115,7 +117,7 @@ def has_defaults(role: str) -> bool:
 def test_role_variables_match_config_schema() -> None:
     specs, defaults = role_options("cluster"), read_yaml(ANSIBLE / "roles/cluster/defaults/main.yml")
     template = (ANSIBLE / "roles/cluster/templates/cluster.yml.j2").read_text()
-    shared = load_module(ANSIBLE / "plugins/filter/paxos.py").SHARED_KEYS
+    shared = load_module(ANSIBLE / "plugins/plugin_utils/cluster_checks.py").SHARED_KEYS
     tuning = "alpha", "read_mode", "snapshot_interval_slots", "failure_detector", "timeouts", "multipaxos", "epaxos"
     local = "http_anonymous_read", "grafana_url", "tls_extra_names", "bench_metrics_port", "tunnel"
     assert {*shared, *tuning, *local, "auction"} == section_keys(ClusterFile).keys()
