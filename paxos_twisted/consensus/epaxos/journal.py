@@ -10,9 +10,6 @@ from paxos_twisted.consensus.epaxos.outbox import EPaxosOutbox
 from paxos_twisted.consensus.epaxos.snapshot_state import ExecutedSet, encode_snapshot_state, get_executed_set
 from paxos_twisted.consensus.records import CommitBatchRecord, DepsPromiseRecord, InstanceRecord, TruncationRecord
 
-UNWRITTEN_BYTES_MAX = 256 * 1024
-"""Size of the commands that may wait for another write. More would delay the vote that the write is made for."""
-
 
 class Journal:
     """Writer of an EPaxos replica's log records.
@@ -23,7 +20,7 @@ class Journal:
         outbox: The destination for records.
         position: The position of the snapshot that the replica starts from.
         snapshot_executed: The instances that the snapshot covers.
-        limits: Limits on the instances retained after compaction.
+        limits: Limits on the commits that wait for a write, and on the instances retained after compaction.
     """
 
     def __init__(
@@ -96,7 +93,8 @@ class Journal:
 
         These commits rest on records that are already durable elsewhere, so a replica that loses one learns it again.
         """
-        if self.outbox.output.records or self._unwritten_bytes >= UNWRITTEN_BYTES_MAX:
+        is_large = self._unwritten_bytes >= self._limits.run_bytes // 4  # More would delay the vote that they join.
+        if self.outbox.output.records or is_large:
             self.write_commits()
         if not self._unwritten_commits:
             self.recorded_position = self.position

@@ -6,7 +6,7 @@ import pytest
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.consensus.engine import DiskState
-from paxos_twisted.consensus.epaxos import journal, overdue
+from paxos_twisted.consensus.epaxos import overdue
 from paxos_twisted.consensus.epaxos.messages import (
     Accept,
     Commit,
@@ -539,11 +539,10 @@ def test_waiting_commits_are_written_without_further_commands(cause: str) -> Non
     assert cluster[3].adu == 0
 
 
-def test_large_commits_do_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = start_cluster(3)
-    commands = list(map(cluster.make_command, range(9)))
-    monkeypatch.setattr(journal, "UNWRITTEN_BYTES_MAX", 3 * len(commands[0]))
-    assert commit_without_time_passing(cluster, *commands)[2] == 3
+def test_large_commits_do_not_wait() -> None:
+    size = len(EPaxosCluster(3).make_command(0))
+    cluster = start_cluster(3, settings=msgspec.structs.replace(SETTINGS, limits=Limits(run_bytes=4 * 3 * size)))
+    assert commit_without_time_passing(cluster, *map(cluster.make_command, range(9)))[2] == 3
 
 
 @pytest.mark.parametrize("survivors", [(1, 2), (1, 3), (2, 3)])
