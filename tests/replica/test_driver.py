@@ -533,7 +533,7 @@ def test_low_disk_space_limits_non_growing_requests(
 
 
 def test_low_disk_space_blocks_writes_until_snapshot_completes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_twisted.replica.catch_up.snapshots.LOW_SPACE_LOG_BYTES", 200)
+    monkeypatch.setattr("paxos_twisted.replica.catch_up.snapshot_writer.LOW_SPACE_LOG_BYTES", 200)
     cluster, driver, host = start_low_space_cluster(DISK_RESERVE_BYTES - 1)
     slow_host = next(node_host for node_host in cluster.hosts.values() if node_host is not host)
     slow_host.is_disk_stalled = True  # Stall one follower's snapshot.

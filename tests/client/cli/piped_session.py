@@ -36,7 +36,7 @@ def run_piped(app_cli, *lines):
         return request
 
     terminal = SimpleNamespace(is_interactive=False, read_command=read_command, locate=lambda error: error)
-    pool = SimpleNamespace(leader="node 1", reconnects={})
+    pool = SimpleNamespace(leader="node 1", log=SimpleNamespace(reconnects={}))
     out, err = io.StringIO(), io.StringIO()
     statuses = []
     with patch.object(repl, "execute", execute), patch.object(repl, "RequestExecutor"):

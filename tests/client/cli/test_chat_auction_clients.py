@@ -259,7 +259,7 @@ class FakeBidder:
     def __init__(self, name: str, *attempts: tuple[int, str]) -> None:
         self.name = name
         self.attempts = [BidAttempt(name, amount, outcome) for amount, outcome in attempts]
-        self.pool = type("Pool", (), {"reconnects": {"closed": 1}})()
+        self.pool = SimpleNamespace(log=SimpleNamespace(reconnects={"closed": 1}))
 
 
 def get_findings(final: AuctionStatus, *bidders: FakeBidder) -> list[str]:

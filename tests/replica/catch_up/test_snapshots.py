@@ -17,7 +17,7 @@ from paxos_twisted.consensus.records import EpochTransitionRecord, Record, Snaps
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.replica.build import build_replica
-from paxos_twisted.replica.catch_up import snapshots as snapshots_module
+from paxos_twisted.replica.catch_up import snapshot_writer
 from paxos_twisted.replica.catch_up.snapshots import TRANSITION_PREPARATION_TTL_MS
 from paxos_twisted.replica.catch_up.state_transfer import SnapshotRequest
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
@@ -112,7 +112,7 @@ def test_stalled_disk_limits_queued_chunks() -> None:
     node.driver.snapshots.request_snapshot()
     for _ in range(200):
         node.tick()
-    limit = snapshots_module.QUEUED_CHUNK_BYTES_MAX
+    limit = snapshot_writer.QUEUED_CHUNK_BYTES_MAX
     assert limit <= sum(node.chunk_sizes) < limit + max(node.chunk_sizes)
     for _ in range(200):
         node.sync()
