@@ -4,7 +4,7 @@ import pytest
 import yaml
 
 from tests.playbooks.test_host_selection import run_playbook
-from tests.playbooks.test_inventory_checks import ANSIBLE, load_module, paxos
+from tests.playbooks.test_inventory_checks import ANSIBLE, inventory_checks, load_module
 
 pytestmark = pytest.mark.stage("checks")
 
@@ -15,8 +15,9 @@ def find_problems(directory, text):
     (directory / "group_vars").mkdir()
     (directory / "group_vars/all.yml").write_text(text)
     variables = yaml.safe_load(text)
-    names = paxos.variable_names({"host": {"variables": variables}})
-    return inventory_text.inventory_text_problems([str(directory)], names) + paxos._variable_problems(variables)
+    names = inventory_checks.variable_names({"host": {"variables": variables}})
+    problems = inventory_text.inventory_text_problems([str(directory)], names)
+    return problems + inventory_checks._variable_problems(variables)
 
 
 @pytest.mark.parametrize(
