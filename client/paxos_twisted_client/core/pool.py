@@ -347,7 +347,7 @@ class Pool:
             connection.close(count_down)
         count_down()
 
-    # Changing state. Only `_enter` assigns it, and only `_leave` gives up a node.
+    # Changing state. Only `_enter` assigns it, and `_leave` is the only way from a chosen node back to idle.
 
     def _enter(self, state: PoolState, chosen: NodeConnection | None = None) -> None:
         """Change the state, together with everything that belongs to it."""
@@ -761,22 +761,26 @@ class Pool:
     # A hung leader, and the announcement of its successor
 
     def on_stalled(self, connection: NodeConnection) -> None:
+        """Dial the other nodes, even without standbys. A connection reports a stall before its read timeout."""
         if connection is self._direct_leader:
             addresses = [address for address in self._finder.usable_addresses if address not in self._rejections]
             self._standbys.on_leader_stalled(addresses)
 
     def _leave_deposed_leader(self, notice: Redirect) -> None:
-        """Follow another node's notice of a different leader. It may be stale, so a responsive node takes priority."""
+        """Follow another node's notice of a different leader. It may be stale, so a responsive node takes priority.
+
+        A silent leader's connection is closed, and `on_lost` then leaves it as it would after a read timeout.
+        """
         current = self._direct_leader
         if current is None or (current.welcome is not None and current.welcome.node == notice.leader):
             return
 
-        def leave() -> None:
+        def close_current() -> None:
             if current is self._direct_leader:
                 self._finder.leader_hint = self._probe.record_redirect(notice)
                 current.close_as_deposed(notice.leader)
 
-        current.call_when_silent(leave)
+        current.call_when_silent(close_current)
 
     def _prefer_announced_leader(self, notice: Redirect) -> None:
         """During discovery, try a newly elected leader next, even if it was no leader earlier in this round.

@@ -1,4 +1,7 @@
-"""The failover experiment, which repeats one fault under load and measures the client outages."""
+"""The failover experiment, which repeats one fault under load and measures the client outages.
+
+The scenarios of `ansible/failover_test.yml` are in `crash_tests`.
+"""
 
 from typing import Final
 

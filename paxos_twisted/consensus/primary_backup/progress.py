@@ -1,14 +1,16 @@
 """The primary's record of replication progress, which determines the commit point.
 
 A slot is committed once it is durable on the primary and on every `required` node: the backups and any joining nodes.
-Each new view starts every peer as a backup or outside. The primary then moves an outside node through these states::
+A member starts a view as `NEW_BACKUP`, and becomes a `BACKUP` as soon as the NewView has been sent. The primary moves
+any other node through these states::
 
     OUTSIDE ── nearly caught up ──> STREAMING ── has the watermark ──> REQUIRED ── has all committed slots ──> REQUESTED
        ^                                │                                 │                                       │
        └────────────────────────────────┴────── falls behind ─────────────┘          a backup in the next view <──┘
 
-Commits wait for the node from `REQUIRED` on. So whenever the next view is decided, its new member has every committed
-slot. `PrimaryState` makes all these transitions.
+The watermark is the last slot that was assigned when the streaming began. Commits wait for the node from `REQUIRED` on.
+So whenever the next view is decided, its new member has every committed slot. `PrimaryState` makes all these
+transitions.
 """
 
 from collections import deque

@@ -754,7 +754,12 @@ class PrimaryBackup(LogReplica):
     # Adding and removing backups
 
     def _advance_joins(self, primary: PrimaryState) -> None:
-        """Move each node outside the view through the next step of the join protocol."""
+        """Move each node outside the view through the next step of its join. `progress` has a diagram of the steps.
+
+        A node first has to acknowledge the current view. The primary sends it a NewView in reply to each heartbeat
+        until it does. Once the node is required, `_reconcile_members` starts a pre-vote, and `_on_pre_vote_won`
+        requests the view that includes it.
+        """
         for node, follower in primary.followers.items():
             if follower.is_member:
                 continue

@@ -33,7 +33,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[EtcdNode]:
     monkeypatch.setattr(service, "get_fd_limit", lambda desired: FD_LIMIT)
     for name in "REPLY_TIMEOUT_S", "HANDSHAKE_DURATION_S", "HANDSHAKE_CPU_S":  # A busy host must not stall anything.
         monkeypatch.setattr(handshake_scheduler, name, 3600.0)
-    for module in "transport.gate", "server.services.listener", "server.etcd.connection":
+    for module in "transport.gate", "server.subservices.listener", "server.etcd.transports.connection":
         monkeypatch.setattr(f"paxos_twisted.{module}.HANDSHAKE_TIMEOUT_S", 3600.0)
     monkeypatch.setattr("paxos_twisted.server.web.http_limits.HTTP_REQUEST_TIMEOUT_S", 3600.0)
     node = EtcdNode(tmp_path)
