@@ -20,6 +20,7 @@ server. A connection from our own page is therefore always accepted, and if need
 
 import secrets
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -29,6 +30,7 @@ from twisted.web.http import FORBIDDEN
 from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 from twisted.web.websocket import WebSocketResource, WebSocketTransport
+from wsproto.utilities import LocalProtocolError
 
 from paxos_twisted.observability.recording.page import render_player
 
@@ -154,7 +156,8 @@ class _ViewProtocol:
         self._key = key
 
     def _send(self, message: Any) -> None:
-        self._transport.sendTextMessage(msgspec.json.encode(message).decode())
+        with suppress(LocalProtocolError):  # The page has sent its close frame, which Twisted does not report.
+            self._transport.sendTextMessage(msgspec.json.encode(message).decode())
 
     def negotiationStarted(self, transport: WebSocketTransport) -> None:
         self._transport = transport
