@@ -97,6 +97,7 @@ def _mid_run_reconfiguration_ignored(patch: Any) -> None:
     caught_by={"agreement"},
 )
 def _epaxos_second_reconfiguration(patch: Any) -> None:
+    """Let a node adopt the members that it proposed instead of the ones that were decided."""
     propose = Driver.propose_reconfiguration
     on_reconfiguration = Reconfigurator.on_reconfiguration
     proposed_members: dict[Driver, tuple[MemberInfo, ...]] = {}
